@@ -5,8 +5,10 @@
 use crate::bytes::need;
 use crate::record::Record;
 
+/// The records of a usual pull.
+const USUAL_COUNT: usize = 32;
+
 /// The log offset and the checksum of each consistent record, and the bytes of these records.
-#[derive(Default)]
 pub struct Checked {
     pub starts: Vec<i64>,
     pub checksums: Vec<u32>,
@@ -17,7 +19,7 @@ impl Checked {
     /// `data` has runs of adjacent records, one after the other. `runs` has the log offset and the size of each run.
     /// It ends before the first record that is incomplete, inconsistent or unusual.
     pub fn of(data: &[u8], runs: impl IntoIterator<Item = (i64, usize)>, with_bodies: bool) -> Self {
-        let mut checked = Checked::default();
+        let mut checked = Checked { starts: Vec::with_capacity(USUAL_COUNT), checksums: Vec::with_capacity(USUAL_COUNT), size: 0 };
         for (start, size) in runs {
             let run = data.get(checked.size..).and_then(|rest| rest.get(..size));
             if run.and_then(|run| checked.add_run(run, start, with_bodies)).is_none() {

@@ -214,6 +214,9 @@ def record_checks(data: bytes, at: int, starts: Sequence[int], sizes: Sequence[i
 
     Returns the log offset and the checksum of each consistent record, and the bytes of these records. It may stop before any record."""
 
+def all_among(data: bytes, starts: Sequence[int], sizes: Sequence[int], words: bytes) -> bool:
+    """Whether `record_checks` takes all of `data`, with the bodies, and `count_among` finds each checksum in `words`."""
+
 def count_among(words: bytes, checks: Sequence[int]) -> int:
     """As `checksum_lookup.count_among`."""
 

@@ -34,6 +34,12 @@ pub fn record_checks(data: &[u8], at: usize, starts: Vec<i64>, sizes: Vec<usize>
 }
 
 #[pyfunction]
+pub fn all_among(data: &[u8], starts: Vec<i64>, sizes: Vec<usize>, words: &[u8]) -> bool {
+    let checked = Checked::of(data, starts.into_iter().zip(sizes), true);
+    checked.size == data.len() && checks::count_among(words, &checked.checksums) == checked.checksums.len()
+}
+
+#[pyfunction]
 pub fn count_among(words: &[u8], checks: Vec<u32>) -> usize {
     checks::count_among(words, &checks)
 }

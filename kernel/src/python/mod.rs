@@ -29,6 +29,7 @@ fn _kernel(module: &Bound<PyModule>) -> PyResult<()> {
     module.add_class::<log::SlotValues>()?;
     module.add_function(wrap_pyfunction!(log::sound_end, module)?)?;
     module.add_function(wrap_pyfunction!(log::record_checks, module)?)?;
+    module.add_function(wrap_pyfunction!(log::all_among, module)?)?;
     module.add_function(wrap_pyfunction!(log::count_among, module)?)?;
     module.add_function(wrap_pyfunction!(log::checksum_group, module)?)?;
     module.add_function(wrap_pyfunction!(log::earliest_ms, module)?)?;

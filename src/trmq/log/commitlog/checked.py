@@ -128,6 +128,9 @@ class CheckedLog:
     def are_sound(self, data: bytes, starts: Sequence[int], sizes: Sequence[int]) -> bool:
         """Whether `data` has only sound records, and no placeholder. It has runs of adjacent records, at `starts` and with `sizes`."""
         if kernel.compiled:
+            window = self.saved.window(starts[0])
+            if starts[-1] + sizes[-1] <= window.end and kernel.native.all_among(data, starts, sizes, window.words):
+                return True
             offsets, checks, size = kernel.native.record_checks(data, 0, starts, sizes, True)
             if size == len(data):
                 return self.saved.count_sound(offsets, checks, self.raw) == len(offsets)

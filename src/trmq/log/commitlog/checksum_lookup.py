@@ -137,7 +137,7 @@ class ChecksumLookup:
         """
         done = 0
         while done < len(starts):
-            window = self._window(starts[done])
+            window = self.window(starts[done])
             stop = bisect_left(starts, window.end, done + 1)
             done += count_among(valid_groups(window.words) if strictly else window.words, checks[done:stop])
             if done == stop:
@@ -171,7 +171,8 @@ class ChecksumLookup:
         later = None if reader is None else next(reader.groups(group[0] + WORD, reader.file.size), None)
         return None if later is None else later[1]
 
-    def _window(self, phy: int) -> Window:
+    def window(self, phy: int) -> Window:
+        """The window of log offset `phy`, from the cache if possible."""
         number = bisect_right(self._starts, phy) - 1
         if number >= 0 and phy < (window := self._windows[self._starts[number]]).end:
             return window

@@ -238,8 +238,10 @@ class QueueIndex:
         if keeper is None:
             return self._file(start).read_at((offset - start) * UNIT_SIZE, (stop - offset) * UNIT_SIZE)
         kept_block, kept = self.checks.last_sound
-        if kept_block <= offset and stop <= kept_block + BLOCK_UNITS:
-            return kept[(offset - kept_block) * UNIT_SIZE : (stop - kept_block) * UNIT_SIZE]
+        kept_end = kept_block + BLOCK_UNITS
+        if kept_block <= offset < kept_end:
+            part = kept[(offset - kept_block) * UNIT_SIZE : (stop - kept_block) * UNIT_SIZE]
+            return part if stop <= kept_end else part + self._from_file(start, kept_end, stop)
         first = offset - (offset - start) % BLOCK_UNITS
         count = min(stop + (start - stop) % BLOCK_UNITS, start + self._per_file, self._base) - first
         units = bytes(self._file(start).read_at((first - start) * UNIT_SIZE, count * UNIT_SIZE))

@@ -80,6 +80,9 @@ def in_doubt(broker: BrokerProcess, topic: str) -> bool:
 
 def check_pull(opened: OpenStore, conn: Connection, command: Command, header: PullMessage) -> Verdict:
     """Judge the offset of a pull. The first verdict `AWAIT_HEARTBEAT` starts the time for which the heartbeat is awaited."""
+    # Nearly each pull of Apache's clients ends here, before its further fields are decoded.
+    if _goes_on(opened.broker, conn, header, opened.store.find_queue(header.topic, header.queue_id), header.queue_offset):
+        return ACCEPT
     is_tool = header.consumer_group == TOOLS_GROUP and header.last_read is None  # trmq's readers use that group too
     choice = Choice(is_tool or _is_chosen(opened.broker, command), _choice_precedes_topic(opened, command, header))
     verdict = _check(opened, conn, header, header.queue_offset, choice=choice)
@@ -131,8 +134,7 @@ def _check(
     broker = opened.broker
     queue = opened.store.find_queue(header.topic, header.queue_id)
     # Nearly every request ends at one of these two shortcuts. A contract proves that the rule would accept it too.
-    is_plain = header.last_read is None and not broker.is_slave and not (isinstance(header, PullMessage) and header.own_place)
-    if is_plain and queue is not None and offset <= queue.next_offset and was_served(broker, conn, header, queue):
+    if _goes_on(broker, conn, header, queue, offset):
         return ACCEPT
     trail = compared(opened, queue, header.last_read) if header.last_read and queue is not None else Compared()
     if offset <= trail.same:
@@ -141,6 +143,12 @@ def _check(
     changes = _changes(opened, conn, header, facts, trail, _first_ms(opened, header))
     phy = min((phy for phy, change in changes if may_precede(facts, change)), default=None)
     return judge_offset(facts, None if phy is None else _first_offset(opened, header, queue, phy))
+
+
+def _goes_on(broker: BrokerProcess, conn: Connection, header: Request, queue: Queue | None, offset: int) -> bool:
+    """Whether a consumer without a trail goes on in a queue that this master has served on its connection."""
+    is_plain = header.last_read is None and not broker.is_slave and not (isinstance(header, PullMessage) and header.own_place)
+    return is_plain and queue is not None and offset <= queue.next_offset and was_served(broker, conn, header, queue)
 
 
 def _facts(
