@@ -6,9 +6,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from simulated.broker.harness import bodies
+from simulated.broker.harness import bodies, running
 from simulated.broker.pair import OK, members, pair
 from simulated.broker.replication.damaging import SENT, SIZE, SMALL, disk_of, fill, flip, log_of, path
+from trmq.broker.membership.mending.at_start import member_client
+from trmq.errors import ConnectionLost
 from trmq.log.commitlog.segment import segment_name
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.replica import ReadLog
@@ -164,3 +166,11 @@ async def test_a_starting_slave_drops_nothing_while_another_member_may_have_the_
                 await two.slave(2, **SMALL)
         assert two.lab.brokers["a1"].lost_tail.former is None
         assert not [name for name in disk.names("trmq") if name.startswith("tail-")]
+
+
+async def test_the_client_for_the_members_fails_its_requests_after_its_block(autojump_clock):
+    async with running() as lab:
+        async with member_client(lab.broker) as client:
+            pass
+        with pytest.raises(ConnectionLost):
+            await client.request("10.0.0.1:9876", 106)

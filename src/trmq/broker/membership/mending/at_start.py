@@ -63,7 +63,14 @@ async def member_client(broker: BrokerProcess, beside: Callable[[], Awaitable[No
             if beside is not None:
                 nursery.start_soon(beside)
             limits = Limits(frame_bytes_max=TABLE_BYTES_MAX)
-            yield RemotingClient(broker.host, nursery, limits=limits, credentials=broker.config.inner_credentials)
+            client = RemotingClient(broker.host, nursery, limits=limits, credentials=broker.config.inner_credentials)
+            try:
+                yield client
+            # During a slow stop, the scrubber's task still has the client. Its requests must fail as after a lost connection.
+            finally:
+                with trio.CancelScope() as at_once:
+                    at_once.cancel()
+                    await client.aclose()
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
         raise first_cause(group) from None
