@@ -11,7 +11,9 @@ from simulated.client import lab, static_rig
 from simulated.grpc_proxy.rig import running
 from simulated.rates.rig import KINDS, Members, backlog, fill, shares
 from support.defects import known_defect
+from trmq.broker.membership.copies.table_follower import TableFollower
 from trmq.broker.serving.handlers.consume.pull import HeldPull
+from trmq.broker.tables import groups
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL, UNTIL_RESUMED
 from trmq_specs.clause import checks
@@ -173,6 +175,24 @@ async def test_a_limited_group_is_not_sent_on_to_a_slave(autojump_clock):
             async with mq.consumer("T", group=group, from_where="first") as consumer:
                 served[group] = {message.served_by for message in await lab.take(consumer, 300)}
         assert (len(served["g"]), len(served["free"])) == (1, 2)
+
+
+async def test_a_new_slave_knows_a_pause_before_it_has_the_topic(autojump_clock, monkeypatch):
+    async def late_for_groups(self, followed):
+        if followed.table.path == groups.PATH:
+            await trio.sleep(5)
+        await bring_up_to_date(self, followed)
+
+    bring_up_to_date = TableFollower._bring_up_to_date
+    monkeypatch.setattr(TableFollower, "_bring_up_to_date", late_for_groups)
+    async with lab.running("a") as rig, rig.connect() as mq:
+        await mq.admin.create_topic("T", queues=1)
+        await mq.admin.create_group("g")
+        await fill(mq, 3)
+        await mq.admin.pause_group("g")
+        slave = await rig.start_slave(slave_read_enable=True)
+        assert "T" in slave.topics
+        assert not (await (await Pair(rig).client("a1")).pull()).body
 
 
 async def test_the_older_parts_of_a_static_topic_are_paused_and_limited_too(autojump_clock):

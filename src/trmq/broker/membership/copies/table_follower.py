@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from math import inf
 
@@ -26,11 +27,11 @@ import trio
 from trmq.broker.base.turns import finished
 from trmq.broker.features.feature import FEW_RECORDS, HEAD_START_S
 from trmq.broker.services.access import users
-from trmq.broker.tables import deletion, offsets, topics
+from trmq.broker.tables import deletion, groups, offsets, topics
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.table import Table, Tables
-from trmq.errors import ConnectionLost, DiskFailed, RemoteProtocolError, TrmqError
+from trmq.errors import ConnectionLost, DiskFailed, RemoteProtocolError, RemoteRefused, TrmqError
 from trmq.remoting import Answer, Job
 from trmq.replica.slave import Slave
 from trmq.runtime.signals import Signal
@@ -93,7 +94,7 @@ class TableFollower:
     """Follows the master's tables during one round as a slave. Its tasks are `apply_records` and `run`, which fetches the snapshots.
 
     `applicable_end` gives the log offset below which records may be applied. `on_copied` gets the path of each table that was copied.
-    `entry_count` gives the size of the tables that can be large.
+    `entry_count` gives the size of the tables that can be large. `is_new` says whether this store has yet to get its first tables.
     """
 
     _tables: Tables
@@ -106,6 +107,7 @@ class TableFollower:
     _applicable_end: Callable[[], int]
     _entry_count: Callable[[], int]
     _on_copied: Callable[[str], Awaitable[None]]
+    _is_new: Callable[[], bool]
 
     def __attrs_post_init__(self) -> None:
         self._followed = {table.path: _Followed(table) for table in self._tables if table.copied_by is not None}
@@ -298,6 +300,10 @@ class TableFollower:
         # The master may be newly elected. Encoding large tables now would delay its first acks.
         if self.has_large_tables and not table.is_own:
             await trio.sleep_until(self._linked_at + HEAD_START_S)
+        # With its first topics, a new slave begins to serve consumers. It must know by then which groups are paused or forbidden.
+        if table.path == topics.PATH and groups.PATH in self.lacking and self._is_new():
+            with suppress(RemoteProtocolError, RemoteRefused):  # the table's own task reports that, and tries again
+                await self.copy_table(groups.PATH)
         await self.copy_table(table.path)
         if link != self._source.link:
             raise ConnectionLost("the link to that master has ended", definite=True)

@@ -84,6 +84,7 @@ class SlaveRole:
             self._applicable_end,
             self._entry_count,
             self._after_copy,
+            lambda: opened.group_file.known.awaits_tables,
         )
         deletions.on_deleted = self.tables.deleted
         self.changes = Changes(broker.tables, broker.deleted, broker.metadata)
