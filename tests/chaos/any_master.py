@@ -29,6 +29,7 @@ LINKS = among(lambda self: permutations(self.group.nodes, 2))
 class AnyMaster(SyncMaster):
     check_clauses = None  # the teardown judges by all clauses
     lose_a_disk = None  # an asynchronous master has the only copy
+    damage_a_file = None  # for the same reason
 
     @initialize(
         seed=SEEDS,

@@ -45,6 +45,7 @@ def output(model: str, config: str, *, more: dict[str, str] | None = None, long:
             (folder / f"{module}.tla").write_text(text)
         (folder / "X.cfg").write_text(config)
         java = ["java", "-XX:+UseSerialGC", f"-XX:TieredStopAtLevel={4 if long else 1}", "-Xmx2g", "-cp", str(tools)]
+        java.append(f"-Djava.io.tmpdir={folder}")  # TLC unpacks its standard modules there, and another run would remove them
         command = [*java, "tlc2.TLC", "-deadlock", "-workers", "1", "-metadir", str(folder / "meta"), "-config", "X.cfg", f"{model}.tla"]
         return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False, timeout=1800).stdout
 

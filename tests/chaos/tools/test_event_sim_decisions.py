@@ -10,6 +10,7 @@ import pytest
 from support.patching import wrap
 from trmq.client.core.lost_brokers import LostBrokers
 from trmq.client.send.failover import SendTries
+from trmq.log.base.index_files import CorruptIndex
 from trmq.log.base.scheduling import no_wait
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import draining, durability
@@ -41,8 +42,15 @@ def keeps_the_old_role(patch: pytest.MonkeyPatch) -> None:
     wrap(patch, Identity, "in_role", lambda original, self, *args, demoted: original(self, *args, demoted=self.was_master))
 
 
-async def keep_follower(store: Any, follower: Any) -> None:
-    store.follows = False
+def keeps_the_follower(patch: pytest.MonkeyPatch) -> None:
+    async def finish_dispatch(store: Any, *rest: Any) -> None:
+        follower = store.follower
+        await original(store, *rest)
+        store.follower = follower
+
+    original = draining.finish_dispatch
+    for module in draining, durability:
+        patch.setattr(module, "finish_dispatch", finish_dispatch)
 
 
 BUGS: dict[str, tuple[Seed, Scenarios | str, str]] = {
@@ -66,7 +74,7 @@ BUGS: dict[str, tuple[Seed, Scenarios | str, str]] = {
     ),
     "one connect takes all the time": (replaced(SendTries, "connect_s", lambda self, left: left), ANY, Invariant.CONNECT_TIME.value),
     "consumers do not wait for slaves": (replaced(WritePolicy, "confirm_limit", lambda self: None), ANY, "P-ACK-11"),
-    "a promoted slave keeps its follower": (replaced(draining, "_detach", keep_follower), FAILOVER, Invariant.MASTER_WRITES.value),
+    "a promoted slave keeps its follower": (keeps_the_follower, FAILOVER, Invariant.MASTER_WRITES.value),
     "queue files are not synced": (
         lambda patch: wrap(patch, QueueIndex, "write_back", lambda original, *args: original(*args)[:0]),
         Scenarios("cores", faults=("power",)),
@@ -88,6 +96,8 @@ def broken(where: Scenarios | str, seed: int) -> list[str]:
         return [clause for clause, _ in judging.summarize(play(scenario(where, seed))).violations]
     except AssertionError as error:
         return [str(error).rpartition("invariant: ")[2]]
+    except CorruptIndex:  # the store notices itself that a queue contradicts the log
+        return [Invariant.QUEUES.value]
 
 
 @pytest.mark.slow

@@ -60,6 +60,17 @@ async def test_a_flipped_bit_in_any_byte_of_a_record_is_noticed_and_spares_its_n
             store.log.damage.places.clear()
 
 
+@pytest.mark.parametrize("field", [11, 47, 90, -1])  # the body's CRC, the born time, the body, a property
+async def test_a_pull_of_adjacent_records_notices_damage_in_the_last(autojump_clock, field):
+    machine = Machine()
+    async with serving(machine, CONFIG) as service:
+        last = [put(service, "A", 0, b"body %d" % number, TAGS="paid") for number in range(10)][-1]
+        service.store.commit()
+        assert service.store.pull("A", 0, 0, 32, 1 << 20).count == 10
+        flip(machine, LOG, last.phy_offset + field % last.size)
+        assert service.store.pull("A", 0, 0, 32, 1 << 20).count < 10
+
+
 async def test_a_pull_gets_the_messages_before_a_damaged_one(autojump_clock, seed):
     machine = Machine()
     async with serving(machine, CONFIG) as service:
