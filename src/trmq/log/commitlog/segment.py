@@ -109,7 +109,7 @@ class OpenSegments:
 
 
 def load_segments(
-    disk: Disk, folder: str, segment_size: int, proven: int | None, write_limit: int = 0, *, any_start: bool = False
+    disk: Disk, folder: str, segment_size: int, proven: int | None, write_limit: int = 0, short_from: int | None = None
 ) -> tuple[list[Segment], list[str]]:
     """List the segments of `folder` at a start, and repair what a crash has left.
 
@@ -117,7 +117,8 @@ def load_segments(
 
     `proven` is the log offset below which everything is known to be durable. Above it, a power cut may have left files short of their size,
     or missing in the middle. If `proven` is None (unknown), Apache's rule holds: only the last file may be short, and only if there is
-    nothing in it. Nothing was written at or above `write_limit` (0: unknown). With `any_start`, the log may begin above `proven`.
+    nothing in it. Nothing was written at or above `write_limit` (0: unknown). Without `proven`, the files from log offset
+    `short_from` on may be short too.
 
     Raises `StoreMismatch` for any other length, and `CorruptRecord` for any other hole or for a durable segment that was cut off.
     """
@@ -127,14 +128,14 @@ def load_segments(
     for name in names:
         segment = Segment(disk, folder, int(name), segment_size)
         last = name == names[-1]
-        continues = (any_start and not segments) or _continues(disk, segments, segment, proven, write_limit)
-        if not (continues and _repair_size(disk, segment, proven, last=last)):
+        sized_below = short_from if proven is None and short_from is not None and segment.base >= short_from else proven
+        if not (_continues(disk, segments, segment, proven, write_limit) and _repair_size(disk, segment, sized_below, last=last)):
             disk.remove(segment.path)
             changed.append(segment.path)
             continue
         segments.append(segment)
         # This segment may have been created after the last flush, so it may exist without being durable.
-        if last if proven is None else segment.base >= proven:
+        if last if sized_below is None else segment.base >= sized_below:
             segment.dirty = True
             changed.append(segment.path)
     return segments, changed

@@ -185,13 +185,13 @@ class Checkpoints:
             return True
         return self._disk.exists(ABORT_PATH) and not self.abort_is_ours()
 
-    def flushed_at_crash(self) -> int | None:
-        """For a `foreign` store that trmq has left in a crash: the durable end of the log then. None for any other store.
+    def flushed_at_crash(self, segment_size: int) -> int | None:
+        """The durable end of the log, if trmq has left the store in a crash, with segments of this size. It holds also if `foreign`.
 
         That crash may have torn Apache's checkpoint, and left short files beyond this end. Apache's broker cannot open such a log.
         """
         has_crashed = _read(self._disk, ABORT_PATH, 0, 64).endswith(b"\n")
-        return self.marks.flushed if has_crashed and self.marks is not None and self.marks.segment_size else None
+        return self.marks.flushed if has_crashed and self.marks is not None and self.marks.segment_size == segment_size else None
 
     def abort_is_ours(self) -> bool:
         """Whether `abort` shows no sign of Apache's broker: it ends with our line feed, or is empty or missing."""

@@ -177,8 +177,9 @@ class Recovery(Slices):
         self._check_segment_size()
         self._check_file_size()
         folder = config.commit_log_path
-        proven = self.checkpoints.flushed_at_crash() if self.foreign else self.marks.flushed
-        segments, changed = load_segments(disk, folder, config.segment_size, proven, self.marks.write_limit, any_start=self.foreign)
+        proven = None if self.foreign else self.marks.flushed
+        short_from = self.checkpoints.flushed_at_crash(config.segment_size)
+        segments, changed = load_segments(disk, folder, config.segment_size, proven, self.marks.write_limit, short_from)
         if changed:
             self.folders[folder] = None
         self.log = CommitLog(disk, folder, config.segment_size, segments)

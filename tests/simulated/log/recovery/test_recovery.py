@@ -214,6 +214,8 @@ async def test_a_power_cut_may_leave_an_unflushed_file_empty(autojump_clock: obj
     machine.disk.shrink(LOG, 0)
     if is_apaches_checkpoint_torn:
         machine.disk.flip("checkpoint", 7)
+    with pytest.raises(StoreMismatch):  # no file is taken for short because of a wrong setting
+        await open_store(machine, attrs.evolve(SMALL, segment_size=4096))  # type: ignore[arg-type]
     async with serving(machine, SMALL) as service:
         put(service, "A", 0, b"new")
         service.store.commit()

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from functools import partial
 from math import inf
 
@@ -31,7 +30,7 @@ from trmq.broker.tables import deletion, groups, offsets, topics
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.broker.tables.metadata import Metadata
 from trmq.broker.tables.table import Table, Tables
-from trmq.errors import ConnectionLost, DiskFailed, RemoteProtocolError, RemoteRefused, TrmqError
+from trmq.errors import ConnectionLost, DiskFailed, RemoteProtocolError, TrmqError
 from trmq.remoting import Answer, Job
 from trmq.replica.slave import Slave
 from trmq.runtime.signals import Signal
@@ -302,8 +301,7 @@ class TableFollower:
             await trio.sleep_until(self._linked_at + HEAD_START_S)
         # With its first topics, a new slave begins to serve consumers. It must know by then which groups are paused or forbidden.
         if table.path == topics.PATH and groups.PATH in self.lacking and self._is_new():
-            with suppress(RemoteProtocolError, RemoteRefused):  # the table's own task reports that, and tries again
-                await self.copy_table(groups.PATH)
+            await self.copy_table(groups.PATH)
         await self.copy_table(table.path)
         if link != self._source.link:
             raise ConnectionLost("the link to that master has ended", definite=True)

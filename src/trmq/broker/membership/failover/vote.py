@@ -197,7 +197,7 @@ class GroupVote:
     def _judge_disk(self) -> None:
         """Keep the master from handing over to the preferred voter while this one's disk would make it lose the vote."""
         election = self._election
-        is_waiting_for_role = election.preferred == election.me and election.role is Role.FOLLOWER
+        is_waiting_for_role = election.preferred == election.me and election.role is not Role.LEADER
         election.saves_slowly = is_waiting_for_role and self._opened.fitness.may_be_slower_than(election.timeouts.election)
 
     def _announce(self, peers: VoterPeers, view: View) -> None:
