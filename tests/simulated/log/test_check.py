@@ -170,6 +170,10 @@ class TestDamage:
         store.disk.open("config/topics.json.bak").write_at(0, b'{"topicConfigTable":{},"x":{0:1,-2:3}}')
         assert store.check().ok
 
+    def test_a_table_that_a_repair_has_set_aside_is_no_damage(self, store):
+        store.write_back().disk.open("config/aside-20261121-000000-topics.json").write_at(0, b'{"topicConfigTable":{')
+        assert store.check().ok
+
     def test_findings_are_bounded(self, store):
         for path in store.write_back().disk.paths():
             if path.startswith("commitlog"):

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from trmq.common.record import CRC_MASK, FIXED_SIZE, HEAD_V4, HEADS, MAGIC_BLANK, MAGIC_V1, MAGIC_V2
 from trmq.common.remedies import NEW_COPY, forget_table
-from trmq.common.store_layout import ABORT, BAK, CHECKPOINT, COMMIT_LOG, CONFIG, TOPICS
+from trmq.common.store_layout import ABORT, BAK, CHECKPOINT, COMMIT_LOG, CONFIG, TOPICS, is_scrap
 from trmq.host import Disk, File
 from trmq.log.base.placeholder import is_placeholder
 from trmq.log.check.check_checksums import ChecksumCheck
@@ -342,7 +342,7 @@ def check_config(disk: Disk, report: CheckReport) -> set[str] | None:
     """
     topics = None
     for name in disk.names(CONFIG):
-        if not name.endswith(".json"):
+        if not name.endswith(".json") or is_scrap(name):  # a repair sets the damaged table aside
             continue
         path = f"{CONFIG}/{name}"
         data = _json(disk, path)
