@@ -13,7 +13,8 @@ from trmq.host import Disk
 from trmq.log.base.dispatch import UNINDEXED
 from trmq.log.base.index_files import CorruptIndex, ReadOnlyFiles, slots_from_disk
 from trmq.log.check.report import CheckReport
-from trmq.log.index.index_file import ENTRY_SIZE, HEADER_SIZE, IndexFile
+from trmq.log.index.check_file import ENTRY_SIZE
+from trmq.log.index.index_file import HEADER_SIZE, IndexFile
 from trmq.log.index.key_index import INDEX_ENTRIES, INDEX_SLOTS
 from trmq.log.index.slots import PAGE_SLOTS
 from trmq.message import TRANSACTION_MASK, java_hash
