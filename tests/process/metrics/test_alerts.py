@@ -31,7 +31,7 @@ DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
 OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
 BY_PROMTOOL = {"Unfit", "MasterUnreachable", "ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
 """These are tested with given series. Their metrics have tests of their own."""
-BY_PROMTOOL |= {"StandbyLag", "StandbyMissing", "AwaitsConsent", "LostMessages"}
+BY_PROMTOOL |= {"StandbyLag", "StandbyMissing", "AwaitsConsent", "LostMessages", "Damaged", "DamageRepaired"}
 
 
 class Prometheus(ServerProcess):
