@@ -1,4 +1,4 @@
-"""`host.Channel` for any stream, such as a simulated one or one with TLS. A plain socket has a cheaper one (`real_host/channels.py`)."""
+"""`host.Channel` for any stream, such as a simulated one. A plain socket has a cheaper one (`real_host/channels.py`)."""
 
 from __future__ import annotations
 
@@ -9,13 +9,17 @@ import trio
 
 from trmq.host import Channel, Host, Receiver
 from trmq.runtime.signals import Signal
+from trmq.tls.channel import TlsChannel
+from trmq.tls.stream import TlsStream
 
 FIRST_READ_BYTES = 4 * 1024
 WRITE_BYTES = 64 * 1024
 
 
 def channel_of(host: Host, stream: trio.abc.Stream) -> Channel:
-    """Return the stream's own channel if it offers one, or else a `StreamChannel`."""
+    """Return the stream's own channel if it offers one, or else a `StreamChannel`. TLS lies on the channel of its transport."""
+    if isinstance(stream, TlsStream):
+        return TlsChannel(stream, channel_of(host, stream.below))
     channel: Channel = stream.channel() if hasattr(stream, "channel") else StreamChannel(host, stream)
     return channel
 

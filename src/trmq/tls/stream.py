@@ -63,8 +63,11 @@ class TlsStream(trio.abc.Stream):
         self._wasteful = wasteful
         self._waste = 0
         self._incomplete = b""  # the beginning of the next record
-        self._received = b""  # decrypted, but not returned yet
-        self._ended = False
+        self._content = b""  # decrypted, but not taken yet
+        self.has_ended = False
+        """The peer sends no more."""
+        self.must_wait = False
+        """The peer has sent much waste. The next read must await `wait_for_turn` first."""
         self._unsent: Buffer = b""  # encrypted, but not taken by the transport
         self._owed = 0  # 1 while `send_now` has reported an encrypted byte as not sent
 
@@ -131,22 +134,52 @@ class TlsStream(trio.abc.Stream):
         size = CHUNK_BYTES if max_bytes is None else max_bytes
         if size < 1:
             raise ValueError("max_bytes must be at least 1")
-        if self._received or self._ended or self._in.pending:
+        if self.has_content or self.has_ended or self._in.pending:
             await trio.lowlevel.checkpoint()
-            self._received += self._decrypt(self._in.read())  # records may have come with the end of the handshake
-        while not (self._received or self._ended):
-            # The peer floods this stream with bytes that give no content. Many such streams must not fill the event loop's time.
-            if self._waste > WASTE_BYTES_MAX and self._wasteful is not None:
-                async with self._wasteful:
-                    await trio.lowlevel.checkpoint()
-                self._waste = 0
-            data = await self.below.receive_some(min(max(size, RECORD_BYTES), CHUNK_BYTES))
-            self._ended = not data
-            self._received = self._decrypt(data)
-            self._waste = max(0, self._waste + len(data) - len(self._received) * 9 // 8 - FREE_BYTES)  # an eighth for the records' heads
-        plain = self._received[:size]
-        self._received = self._received[size:]
-        return plain
+            self._content += self._decrypt(self.early_records())
+        while not (self._content or self.has_ended):
+            if self.must_wait:
+                await self.wait_for_turn()
+            self.feed(await self.below.receive_some(self.read_size(size)))
+        return self.take(size)
+
+    def early_records(self) -> bytes:
+        """Take out the encrypted bytes that have come with the end of the handshake."""
+        return self._in.read()
+
+    def read_size(self, wanted: int) -> int:
+        """How many bytes to read from the transport for `wanted` bytes of content. Less than a record's size would often give none."""
+        return max(min(wanted - len(self._incomplete), CHUNK_BYTES), RECORD_BYTES)
+
+    def feed(self, data: Buffer) -> None:
+        """Decrypt one read of the transport, and keep its content for `take`. No bytes mean its end. Raises `trio.BrokenResourceError`."""
+        if not data:
+            self.has_ended = True
+        content = self._decrypt(data)
+        self._content += content
+        waste = self._waste + len(data) - len(content) * 9 // 8 - FREE_BYTES  # an eighth for the records' heads
+        self._waste = max(0, waste)
+        self.must_wait = waste > WASTE_BYTES_MAX
+
+    @property
+    def has_content(self) -> bool:
+        return bool(self._content)
+
+    def take(self, size: int) -> bytes:
+        """Take out at most `size` decrypted bytes."""
+        content = self._content
+        self._content = content[size:]
+        return content[:size]
+
+    async def wait_for_turn(self) -> None:
+        """With `must_wait`, wait until this stream may read again. Many streams that are flooded must not fill the event loop's time."""
+        if not self.must_wait:
+            return
+        if self._wasteful is not None:
+            async with self._wasteful:
+                await trio.lowlevel.checkpoint()
+        self._waste = 0
+        self.must_wait = False
 
     def _decrypt(self, data: Buffer) -> bytes:
         """Return the content of the records that `data` completes, and keep the incomplete rest. Raises `trio.BrokenResourceError`.
@@ -160,7 +193,7 @@ class TlsStream(trio.abc.Stream):
         empty_records = 0
         start = 0
         size = len(data)
-        while start + HEAD_BYTES <= size and not self._ended:
+        while start + HEAD_BYTES <= size and not self.has_ended:
             sealed_bytes = data[start + 3] << 8 | data[start + 4]
             if sealed_bytes > SEALED_BYTES_MAX:
                 raise trio.BrokenResourceError("its TLS data is invalid (a record is too long)")
@@ -170,13 +203,13 @@ class TlsStream(trio.abc.Stream):
             start = end
             try:
                 contents.append(self._tls.read(RECORD_BYTES))
-                self._ended = not contents[-1]
+                self.has_ended = not contents[-1]
             except ssl.SSLWantReadError:
                 empty_records += 1
                 if empty_records > EMPTY_RECORDS_MAX or self._out.pending > REPLY_BYTES_MAX:
                     raise trio.BrokenResourceError(TOO_MANY_KEYS) from None
             except ssl.SSLZeroReturnError:
-                self._ended = True
+                self.has_ended = True
             except ssl.SSLError as error:
                 raise trio.BrokenResourceError(self._explain(error)) from None
         self._incomplete = data[start:]
@@ -202,7 +235,7 @@ class TlsStream(trio.abc.Stream):
         while done < size:
             chunk = data if not done and size <= CHUNK_BYTES else memoryview(data)[done : done + CHUNK_BYTES]
             done += len(chunk)
-            if not self._write(self._encrypt(chunk)):
+            if not self._write(self.encrypt(chunk)):
                 self._owed = 1
                 return done - 1
         return size
@@ -213,10 +246,11 @@ class TlsStream(trio.abc.Stream):
         self._unsent = memoryview(records)[sent:] if sent < len(records) else b""
         return not self._unsent
 
-    def _encrypt(self, data: Buffer) -> bytes:
+    def encrypt(self, data: Buffer) -> bytes:
+        """Return the records for `data`. The caller must send them in order. Raises `trio.BrokenResourceError`."""
         if len(data) > RECORD_BYTES:
             view = memoryview(data)
-            return b"".join([self._encrypt(view[at : at + RECORD_BYTES]) for at in range(0, len(view), RECORD_BYTES)])
+            return b"".join([self.encrypt(view[at : at + RECORD_BYTES]) for at in range(0, len(view), RECORD_BYTES)])
         if self._trust is not None:
             self._check_trust()
         try:
@@ -234,7 +268,7 @@ class TlsStream(trio.abc.Stream):
         if records or not rest:
             await self.below.send_all(records)
         for at in range(0, len(rest), CHUNK_BYTES):
-            await self.below.send_all(self._encrypt(rest[at : at + CHUNK_BYTES]))
+            await self.below.send_all(self.encrypt(rest[at : at + CHUNK_BYTES]))
 
     async def wait_send_all_might_not_block(self) -> None:
         await self.below.wait_send_all_might_not_block()

@@ -347,7 +347,7 @@ async def test_connections_with_little_content_in_their_records_take_turns(autoj
             nursery.start_soon(accept)
             await (client := await host.connect(ADDRESS)).send_all(b"x")
         arrived = streams[-1].tls.below = MemoryReceiveStream()  # time stands still while the rounds are counted
-        arrived.put_data(b"".join([client._encrypt(bytes(size)) for _ in range(reads * RECORD_BYTES // (size + 22))]))
+        arrived.put_data(b"".join([client.encrypt(bytes(size)) for _ in range(reads * RECORD_BYTES // (size + 22))]))
     async with trio.open_nursery() as nursery:
         for stream in streams:
             nursery.start_soon(read, stream)
