@@ -24,6 +24,8 @@ from .poller import BUSY_S, current_poller
 READ_SIZE_MIN = 16 * 1024
 READ_SIZE_MAX = 256 * 1024
 
+FLOOD_BYTES = 64 * 1024
+"""After a read of this size, a peer does not count as busy (see `poller`). A batch of small requests or records stays below it."""
 AT_REST_BYTES_MAX = 4 * 1024
 """After a larger read, the next one does not rest. Else each part of a large input, such as a client's stack dump, would be late."""
 
@@ -48,7 +50,8 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._sending = False
         self._ended = False
         """`send_eof` was called."""
-        self._resting = self._expects_more = self._has_priority = False
+        self._last_read_bytes = 0
+        self._resting = self._has_priority = False
         self._step_ends_at: float | None = None
         """Until then, reads with priority keep the event loop. None if the last read has given it up."""
 
@@ -61,17 +64,17 @@ class RealStream(trio.abc.HalfCloseableStream):
             await self._closed()
         while True:
             now = time.monotonic()
-            busy = now - self._waits_since < BUSY_S and (self._read_size == READ_SIZE_MIN or self._poller.is_small)
+            busy = now - self._waits_since < BUSY_S and (self._last_read_bytes < FLOOD_BYTES or self._poller.is_small)
             self._waits_since = now
             try:
-                if self._resting and not self._expects_more:
+                if self._resting and self._last_read_bytes <= AT_REST_BYTES_MAX:
                     await self._poller.readable_at_rest(self._fd)
                 elif not (self._has_priority and self._is_readable_soon(now)):
                     self._step_ends_at = None
                     await self._poller.readable(self._fd, now if busy else 0.0)
                 size = self._read_size
                 data = os.read(self._fd, size if size < size_max else size_max)
-                self._expects_more = len(data) > AT_REST_BYTES_MAX
+                self._last_read_bytes = len(data)
                 if len(data) == size and size < READ_SIZE_MAX:
                     self._read_size = size * 4
                 elif len(data) * 16 < size and size > READ_SIZE_MIN:

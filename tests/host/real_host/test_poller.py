@@ -72,14 +72,16 @@ class Rounds(trio.abc.Instrument):
 async def test_who_sends_much_at_once_takes_no_place_of_those_who_send_little(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, crowded: bool
 ) -> None:
-    """Only a few connections get priority, and thirty flooding peers would take all of these slots."""
+    """Only a few connections get priority, and thirty flooding peers would take all of these slots. A batch of records is no flood."""
+    monkeypatch.setattr(real_stream, "FLOOD_BYTES", 30_000)  # so much always arrives in one piece
     monkeypatch.setattr(poller, "SMALL", 0 if crowded else 1)
     monkeypatch.setattr(real_stream, "BUSY_S", 1e9)
     host = RealHost(tmp_path)
     (listener,) = await host.listen(("127.0.0.1", 0))
     with socket.create_connection(host.bound(listener)) as peer:
         async with listener, await listener.accept() as stream:
-            for size, busy in ((1, 1), (real_stream.READ_SIZE_MIN, 1), (1, 0 if crowded else 1)):
+            stream._read_size = real_stream.READ_SIZE_MAX
+            for size, busy in ((20_000, 1), (real_stream.FLOOD_BYTES, 1), (1, 0 if crowded else 1), (1, 1)):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(stream.receive_some, 1 << 20)
                     await trio.testing.wait_all_tasks_blocked()
