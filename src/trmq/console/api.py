@@ -134,7 +134,8 @@ class Api:
             logger.warning(NO_USERS)
 
     async def _sampled(self, view: Callable[[Watcher], object], request: Request) -> object:
-        """Serve a view of the watcher's samples. No broker is asked."""
+        """Serve a view of the watcher's samples."""
+        await self._watcher.visit()
         return view(self._watcher)
 
     async def _fetched(self, view: Callable[[Watcher, str], Awaitable[object]], request: Request) -> object:
@@ -142,6 +143,7 @@ class Api:
         name = _name(request)
         if not self._watcher.broker_answered.is_set():  # a broker that has just started may require a login
             raise HTTPException(503, NO_BROKER_YET)
+        await self._watcher.visit()
         return await view(self._watcher, name)
 
     async def _as_visitor(

@@ -1,11 +1,15 @@
 """`Watcher`: samples the cluster for the console at intervals, because servers announce no changes.
 
-The lists on the console's pages come from its memory, so they never wait for a server.
+The lists on the console's pages come from its memory, so a server that hangs does not hold them up.
+
+Each machine of a cluster has a console, and most of the time nobody looks at it. A sample of the topics or the groups reads each queue at
+the master. So these tables are sampled often only while the console has a visitor.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -25,6 +29,7 @@ from trmq.cluster_ops.survey.replication import describe
 from trmq.cluster_ops.survey.reports import BrokerReport, ask_all
 from trmq.cluster_ops.survey.topics import topic_rows
 from trmq.errors import RemoteRefused, TrmqError
+from trmq.runtime.signals import Broadcast
 from trmq.wire.codes import RequestCode
 from trmq.wire.signature import CONSOLE_LOGIN
 
@@ -38,12 +43,21 @@ BROKERS_S = 2.0
 """The pause between two samples of the brokers."""
 TABLES_S = 5.0
 """The shortest pause between two samples of the topics, or of the consumer groups."""
+UNVISITED_S = 30.0
+"""That pause while the console has no visitor."""
+VISIT_S = 60.0
+"""The console has a visitor for this long after a request."""
+FRESH_WAIT_S = 1.0
+"""A new visitor waits at most this long for new samples, and then gets the old ones."""
 PAUSE_MAX_S = 60.0
 REST = 10
 """After reading a table, the watcher rests this many times as long. So a large cluster is asked less often."""
 NO_BROKER_YET = "no broker has answered the console yet"
 HISTORIES_MAX = 2000
 """The stuck groups and those with the highest lag have a history."""
+
+Sample = Callable[[], Awaitable[str | None]]
+"""Takes one sample. It returns what the sample lacks, or None."""
 
 
 @attrs.define
@@ -81,39 +95,70 @@ class Watcher:
         """The brokers that the next sample asks even if no name server lists them."""
         self._down: set[str] = set()
         """The broker groups that the name servers have listed without any broker."""
-        self._tried = {name: trio.Event() for name in self.sampled}
+        self._brokers_tried = trio.Event()
+        self._visited_until = -math.inf
+        self._visitor_came = Broadcast()
+        self._outdated: set[str] = set()
+        """The tables whose next sample was put off for lack of a visitor."""
+        self._sample_ended = Broadcast()
 
     async def run(self) -> None:
         """Take samples until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._repeat, "brokers", self._sample_brokers, BROKERS_S, 0)
-            await self._tried["brokers"].wait()
+            nursery.start_soon(self._follow_brokers)
+            await self._brokers_tried.wait()
             if not self.broker_answered.is_set():
                 self.sampled["topics"].error = NO_BROKER_YET
                 self.sampled["groups"].error = NO_BROKER_YET
                 await self.broker_answered.wait()
-            nursery.start_soon(self._repeat, "topics", self._sample_topics, TABLES_S, REST)
-            nursery.start_soon(self._repeat, "groups", self._sample_groups, TABLES_S, REST)
+            nursery.start_soon(self._follow_table, "topics", self._sample_topics)
+            nursery.start_soon(self._follow_table, "groups", self._sample_groups)
 
-    async def _repeat(self, name: str, sample: Callable[[], Awaitable[str | None]], pause: float, rest: int) -> None:
-        """Call `sample` for ever, and record each outcome in `sampled[name]`.
+    async def visit(self) -> None:
+        """Note that somebody looks at the samples. If some were put off, wait up to `FRESH_WAIT_S` for them."""
+        self._visited_until = trio.current_time() + VISIT_S
+        self._visitor_came.notify_all()
+        with trio.move_on_after(FRESH_WAIT_S):
+            while self._outdated:
+                await self._sample_ended.wait()
 
-        Between two calls it sleeps `rest` times as long as the last call took, but at least `pause` seconds and at most `PAUSE_MAX_S`.
+    async def _follow_brokers(self) -> None:
+        """Sample the brokers for ever. The timeline and the need for a login depend on that, so it goes on without a visitor."""
+        while True:
+            await self._take("brokers", self._sample_brokers)
+            self._brokers_tried.set()
+            await trio.sleep(BROKERS_S)
+
+    async def _follow_table(self, name: str, sample: Sample) -> None:
+        """Sample a table for ever.
+
+        Between two samples it rests `REST` times as long as the last one took, but at least `TABLES_S` and at most `PAUSE_MAX_S`. Then it
+        waits for a visitor, until `UNVISITED_S` have passed.
         """
-        state = self.sampled[name]
         while True:
             began = trio.current_time()
-            try:
-                state.error = await sample() or ""
-                state.ms = self._wall_ms()
-            except TrmqError as error:
-                state.error = str(error)
-            except Exception as error:  # a server of another version must not end the console and its history
-                if not state.error:
-                    logger.exception("an answer about the %s cannot be read", name)
-                state.error = f"an answer about the {name} cannot be read: {error!r}"
-            self._tried[name].set()
-            await trio.sleep(min(max(pause, (trio.current_time() - began) * rest), PAUSE_MAX_S))
+            await self._take(name, sample)
+            self._outdated.discard(name)
+            self._sample_ended.notify_all()
+            ended = trio.current_time()
+            await trio.sleep(min(max(TABLES_S, (ended - began) * REST), PAUSE_MAX_S))
+            if trio.current_time() > self._visited_until:
+                self._outdated.add(name)
+                with trio.move_on_at(ended + UNVISITED_S):
+                    await self._visitor_came.wait()
+
+    async def _take(self, name: str, sample: Sample) -> None:
+        """Call `sample`, and record its outcome in `sampled[name]`."""
+        state = self.sampled[name]
+        try:
+            state.error = await sample() or ""
+            state.ms = self._wall_ms()
+        except TrmqError as error:
+            state.error = str(error)
+        except Exception as error:  # a server of another version must not end the console and its history
+            if not state.error:
+                logger.exception("an answer about the %s cannot be read", name)
+            state.error = f"an answer about the {name} cannot be read: {error!r}"
 
     async def _sample_brokers(self) -> None:
         """Ask the name servers, brokers and controllers. Then update the picture, the timeline and the total rates."""

@@ -13,7 +13,7 @@ from trmq.client.core.instance import Instance
 from trmq.cluster_ops.survey.groups import group_rows
 from trmq.console.picture import LOST_MS
 from trmq.console.series import POINTS_MAX, Series
-from trmq.console.watcher import REST, Watcher
+from trmq.console.watcher import FRESH_WAIT_S, REST, TABLES_S, UNVISITED_S, VISIT_S, Watcher
 from trmq.errors import RequestTimeout
 
 SETTLED_S = 15
@@ -26,9 +26,16 @@ async def watched(**shape):
         watcher = Watcher(mq, lambda: int(trio.current_time() * 1000))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watcher.run)
+            nursery.start_soon(keep_visiting, watcher)
             await trio.sleep(SETTLED_S)
             yield cluster, watcher
             nursery.cancel_scope.cancel()
+
+
+async def keep_visiting(watcher):
+    while True:
+        await watcher.visit()
+        await trio.sleep(TABLES_S)
 
 
 def events(watcher):
@@ -114,8 +121,33 @@ async def test_a_slow_sample_is_followed_by_a_rest_also_if_it_fails(autojump_clo
         raise RequestTimeout("no answer")
 
     with trio.move_on_after(3 * REST):
-        await Watcher(None, int)._repeat("groups", sample, 1, REST)
+        await Watcher(None, int)._follow_table("groups", sample)
     assert len(starts) == 1
+
+
+@pytest.mark.parametrize("sample_s", [0.1, 100], ids=["quick", "hanging"])
+async def test_a_table_is_sampled_seldom_until_a_visitor_comes(autojump_clock, sample_s):
+    watcher = Watcher(None, int)
+    ends = []
+    takes_s = 0
+
+    async def sample():
+        await trio.sleep(takes_s)
+        ends.append(trio.current_time())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher._follow_table, "groups", sample)
+        await trio.sleep(2.5 * UNVISITED_S)
+        assert ends == [0, UNVISITED_S, 2 * UNVISITED_S]
+        takes_s = sample_s
+        came = trio.current_time()
+        await watcher.visit()
+        assert trio.current_time() - came == pytest.approx(min(sample_s, FRESH_WAIT_S))
+        if sample_s < FRESH_WAIT_S:
+            assert len(ends) == 4, "the visitor gets a new sample"
+            await trio.sleep(VISIT_S)
+            assert len(ends) >= 3 + VISIT_S / TABLES_S
+        nursery.cancel_scope.cancel()
 
 
 def test_a_series_keeps_only_its_newest_points():
