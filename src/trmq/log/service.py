@@ -59,7 +59,7 @@ class StoreService:
         self._flush_now = Signal()
         self._backlog = Signal()
         self._indexing = trio.Lock()
-        self._flushing = False
+        self.is_flushing = False
         """A flush or a truncation is running. It is not a lock, because taking a free lock costs a task switch."""
         self._flush_done = Broadcast()
         self._closed = False
@@ -94,15 +94,15 @@ class StoreService:
 
     async def flush(self) -> int:
         """Make everything written so far durable and return the mark. Raises `DiskFailed`, which is final."""
-        while self._flushing:
+        while self.is_flushing:
             await self._flush_done.wait()
         self.durability.raise_if_failed()
         if self.durability.unflushed:
-            self._flushing = True
+            self.is_flushing = True
             try:
                 await self._flush_group()
             finally:
-                self._flushing = False
+                self.is_flushing = False
                 self._flush_done.notify_all()
         return self.flushed.value
 
@@ -161,13 +161,13 @@ class StoreService:
         A crash leaves a log that ends at some record from `at` on. Tasks that wait for `flushed` or `written` get `OffsetOutOfRange`.
         Raises `DiskFull` or `OffsetOutOfRange` (nothing has changed), `ReopenNeeded`, `DiskFailed`."""
         await flush_all(self.store, self.flush)
-        self._flushing = True  # a flush would move the marks up again
+        self.is_flushing = True  # a flush would move the marks up again
         try:
             await self.durability.truncate(at)
             self.flushed.reset(at)
             self.written.reset(at)
         finally:
-            self._flushing = False
+            self.is_flushing = False
             self._flush_done.notify_all()
 
     # --- run and close

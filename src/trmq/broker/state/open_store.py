@@ -135,7 +135,7 @@ class OpenStore:
         self.put_hooks = PutHooks()
         self.appender = Appender(service, self.put_hooks, broker.topics, broker.stats)
         self.latest_acks = Latest()
-        self.batcher = WriteBatcher(self._commit, self._committed, self.refuse)
+        self.batcher = WriteBatcher(service, self._commit, self._committed, self.refuse)
         self.services = self._new_services()
         self.features = Features(self.services)
         self._add_features(self.features)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -19,6 +20,7 @@ from trmq.errors import DiskFailed
 from trmq.host import WouldBlock
 from trmq.remoting import RemotingClient
 from trmq.replica.quorum import Quorum
+from trmq.runtime.watermark import Watermark
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import ResponseCode
@@ -59,6 +61,44 @@ async def test_what_many_store_in_one_round_is_one_write(autojump_clock: object)
             assert await all_send(lab, clients, "x") == [0] * 20
         assert len(writes) < 100, "twenty producers at a time"
         assert lab.broker.store.open_queue("T", 0).index.max_offset == 201
+
+
+async def send_in_a_row(clients: list[Client], pause_s: float) -> list[int]:
+    """The clients send one after the other, and none waits for the answer before it. Returns the response codes."""
+    codes = []
+
+    async def send(client: Client) -> None:
+        codes.append((await client.send("T", queue_id=0)).code)
+
+    async with trio.open_nursery() as nursery:
+        for client in clients:
+            nursery.start_soon(send, client)
+            await trio.sleep(pause_s)
+    return codes
+
+
+@pytest.mark.parametrize(("flush", "expected_writes"), [("SYNC_FLUSH", 2), ("ASYNC_FLUSH", 4)])
+async def test_the_sends_during_a_flush_share_one_write(autojump_clock: object, flush: str, expected_writes: int) -> None:
+    async with running(flush_disk_type=flush) as lab:
+        clients = [await lab.client(f"c{number}") for number in range(4)]
+        await all_send(lab, clients, "x")
+        lab.disk.latency = sync_s = commits.FLUSH_WAIT_S / 2
+        writes = count_writes(lab)
+        began = trio.current_time()
+        assert await send_in_a_row(clients, sync_s / 5) == [0] * 4
+        assert len(writes) == expected_writes
+        assert trio.current_time() - began < 2.5 * sync_s, "the second flush begins when the first ends"
+
+
+async def test_a_flush_that_hangs_holds_up_neither_writes_nor_timeouts(autojump_clock: object) -> None:
+    async with running(flush_disk_type="SYNC_FLUSH", sync_flush_timeout=500) as lab:
+        clients = [await lab.client(f"c{number}") for number in range(4)]
+        await all_send(lab, clients, "x")
+        lab.disk.latency = 3
+        writes = count_writes(lab)
+        assert await send_in_a_row(clients, 2 * commits.FLUSH_WAIT_S) == [ResponseCode.FLUSH_DISK_TIMEOUT] * 4
+        assert len(writes) == 4
+        lab.disk.latency = 0
 
 
 async def test_a_full_disk_is_told_to_everybody_in_the_group(autojump_clock: object) -> None:
@@ -208,7 +248,8 @@ async def test_a_large_group_is_answered_before_what_was_stored_after_it(monkeyp
     def store(number: int) -> None:
         one.add(cast(Any, Peer()), [], Quorum(number))
 
-    one = commits.WriteBatcher(commit, settle, lambda batch, error: [])
+    never_flushing = SimpleNamespace(config=SimpleNamespace(sync_flush=False), flushed=Watermark())
+    one = commits.WriteBatcher(never_flushing, commit, settle, lambda batch, error: [])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)
         store(0)

@@ -103,6 +103,28 @@ async def test_sends_that_wait_for_no_answer_keep_their_order(autojump_clock, su
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_hand_over_fails_no_send_that_waits_for_the_end_of_a_flush(autojump_clock, mode, seed):
+    async with group(mode, seed=seed, flush_disk_type="SYNC_FLUSH") as cluster, trio.open_nursery() as nursery:
+        old_master = await cluster.master()
+        producer = await producer_at(cluster, old_master)
+        cluster[old_master].host.disk.latency = 0.015
+        answers = []
+
+        async def send():
+            answer = await producer.send("T", b"x")
+            answers.append((answer.code, answer.ext.get("queueOffset")))
+
+        nursery.start_soon(transfer, cluster, old_master)
+        for _ in range(400):
+            nursery.start_soon(send)
+            await trio.sleep(0.002)
+        await until(lambda: len(answers) == 400, 5)
+        assert cluster[old_master].is_slave
+        assert sorted(answers) == sorted((OK, str(offset)) for offset in range(1, 401))
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("timeout_ms", "code"), [(3000, ResponseCode.SERVICE_NOT_AVAILABLE), (10_000, OK)])
 async def test_a_send_waits_for_the_successor_as_long_as_its_producer(autojump_clock, monkeypatch, timeout_ms, code):
     async def found_late(*arguments, real=forwarding.is_master):

@@ -6,6 +6,9 @@ One task gathers the batches, and commits them after the other connections have 
 of a write. With one producer, the task switch costs more than it saves. So its batches are committed at once, and gathering is only tried
 again now and then.
 
+Under SYNC_FLUSH, a record that comes during a flush needs the next one anyway. So its batch waits for the end of the running flush. Each
+flush then has one write and one frame for each slave, however many reads have brought its records.
+
 A full disk refuses the whole group: no record is stored, and each request gets an error. A write that the operating system holds up blocks
 only its own group. Later batches are gathered meanwhile.
 """
@@ -13,11 +16,13 @@ only its own group. Later batches are gathered meanwhile.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 
 import trio
 
 from trmq.errors import DiskFailed, DiskFull, LogError
 from trmq.host import WouldBlock
+from trmq.log import StoreService
 from trmq.replica.quorum import Quorum
 
 from .pending_acks import AnswerSink, PendingBatch, Stored
@@ -28,6 +33,10 @@ ANSWERS_A_STEP = 200
 """The number of batches that one step answers. After a blocked write, thousands may wait."""
 AT_ONCE = 63
 """After a group of only one batch, this many batches are committed at once."""
+FLUSH_WAIT_S = 0.02
+"""A batch waits at most this long for the end of a flush. While the disk hangs, the slaves must get the records, and timeouts must run."""
+FLUSH_WAIT_BYTES_MAX = 256 << 10
+"""A group of this size does not wait for the end of a flush. A larger write would save little, and the disk would idle during it."""
 
 
 class Outcome:
@@ -44,15 +53,17 @@ class WriteBatcher:
     """Commits the appended records in groups, and answers their batches in the order of the log.
 
     `run` must be running. The argument `commit` writes the appended records. Then `committed(batch)` returns the answers that are ready. If
-    the disk was full, `refuse(batch, error)` returns the answers instead.
+    the disk was full, `refuse(batch, error)` returns the answers instead. `service` does the flushes.
     """
 
     def __init__(
         self,
+        service: StoreService,
         commit: Callable[[], int],
         committed: Callable[[PendingBatch], list[bytes]],
         refuse: Callable[[PendingBatch, DiskFull], list[bytes]],
     ) -> None:
+        self._service = service
         self._commit = commit
         self._committed = committed
         self._refuse = refuse
@@ -69,7 +80,9 @@ class WriteBatcher:
         self._answering = False
         """The last group is not fully answered. New batches must wait, because `committed` needs the order of the log."""
         self._sleeper: trio.lowlevel.Task | None = None
-        """The task of `run`, while it sleeps because there is nothing to commit."""
+        """The task of `run`, while it sleeps. All gathered batches then wait for the end of a flush."""
+        self._sleep: trio.CancelScope | None = None
+        """The scope of that sleep. Its deadline limits their wait. It is None under ASYNC_FLUSH, where no batch waits for a flush."""
         self.now = trio.current_time
 
     def __len__(self) -> int:
@@ -84,6 +97,11 @@ class WriteBatcher:
     def add(self, conn: AnswerSink, answers: list[Stored], quorum: Quorum) -> Iterable[bytes]:
         """Commit a read batch, now or with the next group. Returns the answers that are ready now. The others are posted later."""
         batch = PendingBatch(conn, answers, self.now(), quorum)
+        if self._sleep is not None and self._may_wait_for_flush():
+            if not self._gathered:
+                self._sleep.deadline = batch.began + FLUSH_WAIT_S
+            self._gathered.append(batch)
+            return ()
         if self._at_once and not self._gathered and self._blocked is None and not self._answering:
             self._at_once -= 1
             try:
@@ -101,8 +119,17 @@ class WriteBatcher:
         self._wake()
         return ()
 
+    def _may_wait_for_flush(self) -> bool:
+        """Whether a flush is running, the next group is small, and nothing else has asked for its commit."""
+        log = self._service.store.log
+        return self._service.is_flushing and self._sleeper is not None and log.next_phy - log.max_phy < FLUSH_WAIT_BYTES_MAX
+
+    def _flushed(self, _end: int) -> None:
+        if self._gathered:
+            self._wake()
+
     def commit_soon(self) -> Outcome:
-        """Write all appended records with the next group."""
+        """Write all appended records with the next group, without waiting for a flush."""
         self._gathered.append(outcome := Outcome())
         self._wake()
         return outcome
@@ -133,12 +160,12 @@ class WriteBatcher:
         self.now = trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         try:
             try:
-                while True:
-                    if len(self):
-                        await self._step()
-                    else:
-                        self._sleeper = trio.lowlevel.current_task()
-                        await trio.lowlevel.wait_task_rescheduled(self._stop_sleeping)
+                with self._service.flushed.watching(self._flushed):
+                    while True:
+                        if len(self):
+                            await self._step()
+                        else:
+                            await self._sleep_until_woken()
             except trio.Cancelled:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + FINISH_S):
                     while len(self):
@@ -149,6 +176,13 @@ class WriteBatcher:
             raise
         finally:
             self._give_up(DiskFull("the broker stops"))
+
+    async def _sleep_until_woken(self) -> None:
+        """Sleep until there is a group to commit. Only SYNC_FLUSH needs a scope, which costs as much as the rest of a sleep."""
+        self._sleeper = trio.lowlevel.current_task()
+        self._sleep = trio.CancelScope() if self._service.config.sync_flush else None
+        with self._sleep or nullcontext():
+            await trio.lowlevel.wait_task_rescheduled(self._stop_sleeping)
 
     async def _step(self) -> None:
         """Write one group and answer it. If the last write was blocked, wait until it can go on."""
