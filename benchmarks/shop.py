@@ -1,7 +1,7 @@
 """Producers beside push consumers that keep up: trmq and Apache RocketMQ in paired turns, as a table of ratios.
 
     python benchmarks/shop.py [--only full,paced,...] [--kinds trmq,apache] [--markdown FILE] [--json FILE]
-    python benchmarks/shop.py --only init --kinds trmq                the cluster that `trmq cluster init` writes; then --kinds apache
+    python benchmarks/shop.py --only init --kinds trmq,../before      the cluster of `trmq cluster init`, against another checkout
     python benchmarks/shop.py --only full --kinds trmq --secs 20      one side alone; it prints the broker's pid for a profiler
 
 The official Java clients run with their defaults. `shared/Shop.java` describes the load, and `shared/turns.py` the method. The messages are
@@ -25,8 +25,8 @@ def main() -> None:
     if unknown := set(wanted := options.only.split(",")) - set(LINES):
         parser.error(f"unknown: {', '.join(sorted(unknown))}; the lines are {', '.join(LINES)}")
     kinds = kinds_of(parser, options)
-    if len(kinds) > 1 and any(LINES[name] in WRITTEN for name in wanted):
-        parser.error("the lines of `cluster init` take one side at a time: give --kinds trmq, and then --kinds apache")
+    if len(kinds) > 1 and any(kind.system == "apache" for kind in kinds) and any(LINES[name] in WRITTEN for name in wanted):
+        parser.error("Apache's side of the lines of `cluster init` runs alone: use recommended.py, or give --kinds apache")
     report(((LINES[name], ShopTurns(LINES[name], kinds, options).measure()) for name in wanted), kinds, options, MESSAGES)
 
 

@@ -38,12 +38,13 @@ import org.apache.rocketmq.common.message.MessageQueue;
  *   --pids name=PID+PID,name=PID     processes whose CPU time and RSS are recorded; a name such as broker.master is a part of broker
  *   --label TEXT        copied to the output             --poll MS          client's route poll interval
  *   --ns A,B            two clusters take turns, a window each            --millis MS        length of a window, instead of --secs
- *   --turns 1           each line of the standard input asks for a window of that many ms; between the windows nothing is sent
+ *   --turns 1           each line of the standard input asks for a window of that many ms; between the windows nothing is sent.
+ *                       Options may follow the number, such as "--rate 500". They hold from that window on.
  * A message has one of four tags, a key of its own, and user properties with values of their own:
  *   --properties N (1)  --chinese 1   Chinese tags       --tagged 0         a bare body instead
  */
 public class Bench {
-    static final Map<String, String> O = new HashMap<>();
+    static final Map<String, String> O = new java.util.concurrent.ConcurrentHashMap<>();
     static String s(String k, String d) { return O.getOrDefault(k, d); }
     static int i(String k, int d) { return O.containsKey(k) ? Integer.parseInt(O.get(k)) : d; }
 
@@ -174,8 +175,10 @@ public class Bench {
         ERR.reset(); NOTOK.reset(); errs.clear();
         windowMs = i("millis", 1000 * i("secs", 6));
         if (!inTurns()) return run <= i("runs", 3);
-        if (!IN.hasNextLong()) return false;
-        windowMs = IN.nextLong();
+        if (!IN.hasNextLine()) return false;
+        String[] words = IN.nextLine().split(" ");
+        windowMs = Long.parseLong(words[0]);
+        for (int k = 1; k + 1 < words.length; k += 2) O.put(words[k].substring(2), words[k + 1]);
         SENT.reset();
         paceStart = System.nanoTime();
         synchronized (GATE) { resting = false; GATE.notifyAll(); }

@@ -9,6 +9,7 @@ import java.util.concurrent.Semaphore;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientException;
 import org.apache.rocketmq.client.apis.ClientServiceProvider;
+import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
@@ -21,7 +22,7 @@ import org.apache.rocketmq.client.apis.producer.Producer;
  * The loads of grpc_proxy.py, through the official gRPC client with its default settings. Messages and output are those of Bench.java.
  *   --scenario send --inflight N, --scenario receive --threads N: each line of the standard input asks for a window of that many ms.
  *   --scenario shop: the same for the load of Shop.java, with plain messages only.
- *     All three need --endpoint HOST:PORT and --pid of the broker.
+ *     All three need --endpoint HOST:PORT and --pid PID+PID of the servers. They take --user NAME:PASSWORD, and --plain 1 for no TLS.
  *   --scenario idle --consumers N --endpoint HOST:PORT: prints "ready" when that many push consumers wait, and ends with its input.
  *   --scenario first: each line of the standard input is an endpoint, to which a new producer sends one message.
  */
@@ -52,7 +53,12 @@ public class GrpcLoad {
         Runtime.getRuntime().halt(0);
     }
 
-    static ClientConfiguration at(String endpoint) { return ClientConfiguration.newBuilder().setEndpoints(endpoint).build(); }
+    static ClientConfiguration at(String endpoint) {
+        var builder = ClientConfiguration.newBuilder().setEndpoints(endpoint).enableSsl(Bench.i("plain", 0) == 0);
+        String[] user = Bench.s("user", "").split(":");
+        if (user.length == 2) builder.setCredentialProvider(new StaticSessionCredentialsProvider(user[0], user[1]));
+        return builder.build();
+    }
 
     static Producer producer(String endpoint) throws ClientException {
         return CLIENTS.newProducerBuilder().setClientConfiguration(at(endpoint)).setTopics(TOPIC).build();
@@ -148,7 +154,7 @@ public class GrpcLoad {
 
     /** Also lets the senders wait for the first window. */
     static void watchProcesses() {
-        Bench.PIDS.put("broker", List.of(Bench.O.get("pid")));
+        Bench.PIDS.put("broker", List.of(Bench.O.get("pid").split("\\+")));
         Bench.PIDS.put("client", List.of(String.valueOf(ProcessHandle.current().pid())));
         Bench.resting = true;
     }

@@ -20,12 +20,14 @@ from process.rig.nodes import WITH_TIMERS
 from process.rig.ports import LOOPBACK
 from process.rig.probes import call
 from process.rig.processes import ServerProcess
+from process.rig.slow_disk import own_disk
 from simulated.tls.certificates import Authority
 from support.waiting import wait_until
 
 QUEUES = 8
 TOPICS, GROUPS = 20, 2
 """The defaults of `Shop.java`."""
+LATE_GROUP = "shop_late"
 MIXED = "shop --timers 5 --transactions 2"
 MESSAGES = "80 to 3,900 bytes, one of six tags, two keys, two user properties"
 WARM_WINDOW_S = {"trmq": 12.0, "apache": 30.0}
@@ -35,14 +37,11 @@ CLUSTER = [
     Line("cluster", "three voters and the proxy, full load", MIXED, "vote"),
     Line("cluster-paced", "three voters and the proxy at 500 msg/s", f"{MIXED} --rate 500", "vote"),
 ]
-RECOMMENDED = [
-    Line("init", "the cluster of `cluster init`, full load", MIXED, "vote"),
-    Line("init-paced", "the cluster of `cluster init` at 500 msg/s", f"{MIXED} --rate 500", "vote"),
-    Line("init-busy", "the cluster of `cluster init` at 1,500 msg/s", f"{MIXED} --rate 1500", "vote"),
-]
+RECOMMENDED = Line("init", "the cluster of `cluster init`, full load", MIXED, "vote")
 UNPROTECTED = Line("init-open", "the cluster of `cluster init --no-users --no-tls`, full load", MIXED, "vote")
-WRITTEN = [*RECOMMENDED, UNPROTECTED]
-"""These take one side at a time: trmq's has fixed addresses, and a stop between turns unsettles Apache's."""
+WRITTEN = [RECOMMENDED, Line("init-paced", "the cluster of `cluster init` at 500 msg/s", f"{MIXED} --rate 500", "vote"), UNPROTECTED]
+"""Apache's side of these runs alone, because a stop between turns unsettles it."""
+WITHOUT_PROTECTIONS = ["--no-users", "--no-tls"]
 TWO_COPIES = {"allAckInSyncStateSet": "false", "inSyncReplicas": 2, "minInSyncReplicas": 2}
 """Apache's master then waits for one of its two slaves, as the master of three voters does."""
 MAIN = [
@@ -61,6 +60,8 @@ RIG_REQUESTS = "17,28,200"
 WITH_USERS = SETTINGS | {"authenticationWhitelist": RIG_REQUESTS, "authorizationWhitelist": RIG_REQUESTS, "traceTopicEnable": "true"}
 SECURE = Line("secure", "users, TLS and trace, full load", f"{MIXED} --user {USER}:{PASSWORD} --trace 1", settings=(*WITH_USERS.items(),))
 MORE = [
+    Line("topics500", "500 topics, full load", f"{MIXED} --topics 500"),
+    Line("topics500-paced", "500 topics at 1,000 msg/s", f"{MIXED} --topics 500 --rate 1000"),
     Line("topics600", "600 topics, full load", f"{MIXED} --topics 600"),
     Line("groups20", "20 groups, full load", f"{MIXED} --groups 20"),
     Line("flush", "SYNC_FLUSH, full load", MIXED, settings=SYNC_FLUSH),
@@ -76,6 +77,11 @@ def option_of(load: list[str], name: str, default: int) -> int:
     return int(load[load.index(name) + 1]) if name in load else default
 
 
+def groups_of(load: list[str]) -> list[str]:
+    """The consumer groups that keep up, and the one that may read a backlog."""
+    return [*(f"shop_c{number}" for number in range(option_of(load, "--groups", GROUPS))), LATE_GROUP]
+
+
 def open_shop(port: int, name_server_port: int, load: list[str]) -> None:
     """Create the topics and groups of this load. Returns when the name server knows all topics."""
     topics = [f"shop-{number}" for number in range(option_of(load, "--topics", TOPICS))]
@@ -83,8 +89,8 @@ def open_shop(port: int, name_server_port: int, load: list[str]) -> None:
     with Connection(port) as master:
         for topic in topics:
             create_topic(master, topic, QUEUES, **kind)
-        for number in range(option_of(load, "--groups", GROUPS)):
-            code, answer, _ = master.call(CREATE_GROUP, {}, json.dumps({"groupName": f"shop_c{number}"}).encode())
+        for group in groups_of(load):
+            code, answer, _ = master.call(CREATE_GROUP, {}, json.dumps({"groupName": group}).encode())
             if code != OK:
                 raise SystemExit(f"a consumer group was refused: {code} {answer['remark']}")
     wait_until(lambda: all(call(name_server_port, ROUTE, {"topic": topic})[0] == OK for topic in topics), "the topics have routes", 60, 0.1)
@@ -143,21 +149,34 @@ class ClusterShopSide(ShopSide):
 class SecureClusterShopSide(SecureShopSide, ClusterShopSide):
     """Apache's peer of `WrittenShopSide`. It has no TLS for the copy of the log, and its slaves report records before they flush them."""
 
+    def configure(self) -> list[str]:
+        for broker in self.cluster.brokers:
+            own_disk(broker)
+        return super().configure()
+
 
 class WrittenShopSide(Side):
     """trmq as `trmq cluster init` writes it with these `options`. The client has the application's user, and no TLS up to its proxy."""
 
     def __init__(self, stack: ExitStack, kind: Kind, load: list[str], options: list[str]) -> None:
         self.kind, self.layout = kind, "vote"
-        self.cluster = cluster = WrittenCluster(stack, kind, options)
+        self.cluster = cluster = WrittenCluster(stack, kind, options, before_start=own_disk)
         with cluster.as_operator() as mq:
             for number in range(option_of(load, "--topics", TOPICS)):
                 mq.admin.create_topic(f"shop-{number}", queues=QUEUES)
-            for number in range(option_of(load, "--groups", GROUPS)):
-                mq.admin.create_group(f"shop_c{number}")
+            for group in groups_of(load):
+                mq.admin.create_group(group)
         self._master = cluster.master()
-        print(f"the servers of {kind.title} have the pids", *(pids := cluster.pids()), file=sys.stderr)
-        self.start_client(stack, [*load, "--user", cluster.application_user(), "--pids", ",".join(pids)], [])
+        print(f"the servers of {kind.title} have the pids", *cluster.pids(), file=sys.stderr)
+        self.connect(stack, load)
+
+    def connect(self, stack: ExitStack, load: list[str]) -> None:
+        """Start the client."""
+        self.start_client(stack, [*load, "--user", self.user(load), "--pids", ",".join(self.cluster.pids())], [])
+
+    def user(self, load: list[str]) -> str:
+        """The client's NAME:PASSWORD, or "" in a cluster without users."""
+        return self.cluster.application_user()
 
     def puts(self) -> tuple[int, int]:
         with self.cluster.as_operator() as mq:
@@ -177,7 +196,7 @@ def _written_side(stack: ExitStack, kind: Kind, line: Line) -> Side:
     """The cluster of `trmq cluster init`, or Apache's with the same protections and the same flush."""
     load = line.load.split()
     if kind.system == "trmq":
-        return WrittenShopSide(stack, kind, load, ["--no-users", "--no-tls"] if line is UNPROTECTED else [])
+        return WrittenShopSide(stack, kind, load, WITHOUT_PROTECTIONS if line is UNPROTECTED else [])
     if line is UNPROTECTED:
         return ClusterShopSide(stack, kind, load, dict(SYNC_FLUSH))
     return SecureClusterShopSide(stack, kind, [*load, "--user", f"{USER}:{PASSWORD}"], WITH_USERS | dict(SYNC_FLUSH))

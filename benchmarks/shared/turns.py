@@ -133,7 +133,7 @@ class Turns:
         for _ in range(self.options.rounds):
             with ExitStack() as stack:
                 # Apache is last, because an idle trmq does not disturb a warm-up
-                self._take_turns([self._warm_side(stack, kind) for kind in sorted(self.kinds, key=lambda kind: kind.system == "apache")])
+                self._take_turns([self.warm_side(stack, kind) for kind in sorted(self.kinds, key=lambda kind: kind.system == "apache")])
             os.sync()  # the next line shall not pay for the deletion
         print(f"{self.line.name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
         return self.results
@@ -146,7 +146,8 @@ class Turns:
     def warm_window_s(self, kind: Kind) -> float:
         return WARM_WINDOW_S[kind.system]
 
-    def _warm_side(self, stack: ExitStack, kind: Kind) -> Side:
+    def warm_side(self, stack: ExitStack, kind: Kind) -> Side:
+        """Start a side, and load it until it no longer gets faster."""
         side, options = self.new_side(stack, kind), self.options
         least = options.warm if kind.system == "apache" else min(options.warm, options.warm_trmq)
         alone = len(self.kinds) == 1 and kind.system == "trmq"
@@ -157,7 +158,8 @@ class Turns:
                 self._note(side, f"still got faster or still compiled when its warm-up was ended after {spent:.0f} s")
                 break
             windows.append(self._window(side, self.warm_window_s(kind), f"warm {spent:.0f} s"))
-            if kind.system == "apache" and len(windows) in (2, 4):  # what its JVMs compile again after a stop belongs to the warm-up
+            # What its JVMs compile again after a stop belongs to the warm-up. A side that runs alone gets no long stop.
+            if kind.system == "apache" and len(self.kinds) > 1 and len(windows) in (2, 4):
                 side.pause()
                 time.sleep(STOP_IN_WARM_UP_S)
                 side.resume()
@@ -194,13 +196,18 @@ class Turns:
         window.setdefault(RATE, window["per_s"])
         if not line.count:
             side.forget_old_log()
-        shown = [f"{number(window[figure]):>7} {unit}" for figure, unit in FIGURES.items() if window.get(figure) is not None]
-        shown.append(f"compilers {window['compiling']:.0%}")
-        print(f"{line.name:10} {side.kind.title:12} {what:10}", *shown, window.get("errs", ""), file=sys.stderr, flush=True)
+        show(window, f"{line.name:10} {side.kind.title:12} {what:10}")
         return window
 
     def _note(self, side: Side, text: str) -> None:
         self.results[side.kind.title].notes.append(text)
+
+
+def show(window: Window, label: str) -> None:
+    """Print a window's figures to the standard error."""
+    shown = [f"{number(window[figure]):>7} {unit}" for figure, unit in FIGURES.items() if window.get(figure) is not None]
+    shown.append(f"compilers {window['compiling']:.0%}")
+    print(label, *shown, window.get("errs", ""), file=sys.stderr, flush=True)
 
 
 def mean_ratio(ratios: list[float]) -> tuple[float, float]:
@@ -257,7 +264,7 @@ def notes(line: Line, results: Results) -> Iterator[str]:
             found.append(f"stood still in {still} turns, which are left out")
         if (compiling := statistics.mean(one["compiling"] for one in windows)) > COMPILING:
             found.append(f"still compiled with {compiling:.0%} of a core in its turns")
-        if (others := sum(one["cpu_s_other"] for one in windows) / sum(one["secs"] for one in windows)) > 0.15:
+        if (others := sum(one.get("cpu_s_other", 0) for one in windows) / sum(one["secs"] for one in windows)) > 0.15:
             found.append(f"lost {others:.0%} of a core to other processes, the operating system and the host")
         yield from (f"* {line.text}: {title} {text}." for text in found)
 

@@ -6,13 +6,13 @@ import struct
 import subprocess
 from pathlib import Path
 
-from process.rig.nodes import Broker
+from process.rig.processes import ServerProcess
 
 DELAYS_MS = struct.Struct("2i")
 VARIABLE = "TRMQTEST_DISK_DELAYS"
 
 
-def own_disk(broker: Broker) -> None:
+def own_disk(broker: ServerProcess) -> None:
     """Call this before the broker starts."""
     library, delays = broker.folder.parent / "slow_disk.so", broker.folder / "disk-delays"
     if not library.exists():
@@ -21,7 +21,7 @@ def own_disk(broker: Broker) -> None:
     broker.env |= {"LD_PRELOAD": str(library), VARIABLE: str(delays)}
 
 
-def set_delays(broker: Broker, write_s: float, flush_s: float) -> None:
-    assert VARIABLE in broker.env, f"{broker.name} needs `own_disk` before its start"
+def set_delays(broker: ServerProcess, write_s: float, flush_s: float) -> None:
+    assert VARIABLE in broker.env, f"the broker in {broker.folder} needs `own_disk` before its start"
     with open(broker.env[VARIABLE], "r+b") as file:
         file.write(DELAYS_MS.pack(round(write_s * 1000), round(flush_s * 1000)))
