@@ -15,6 +15,8 @@ Source: `GroupCommitService`, `FlushRealTimeService`, `CleanCommitLogService`; r
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import trio
 
 from trmq.errors import DiskFailed, DiskFull, OffsetOutOfRange
@@ -62,6 +64,8 @@ class StoreService:
         self.is_flushing = False
         """A flush or a truncation is running. It is not a lock, because taking a free lock costs a task switch."""
         self._flush_done = Broadcast()
+        self.on_flush_ended: Callable[[], None] = lambda: None
+        """Called when `is_flushing` has become false."""
         self._closed = False
         self._schedule = FlushSchedule(durability, self.written.advance, self._flush_now.set)
         self.request_flush = self._schedule.request
@@ -102,9 +106,13 @@ class StoreService:
             try:
                 await self._flush_group()
             finally:
-                self.is_flushing = False
-                self._flush_done.notify_all()
+                self._end_flushing()
         return self.flushed.value
+
+    def _end_flushing(self) -> None:
+        self.is_flushing = False
+        self._flush_done.notify_all()
+        self.on_flush_ended()
 
     async def _flush_group(self) -> None:
         """Sync what is written by now, and record the new flush mark. While the disk is full, the second part is repeated."""
@@ -167,8 +175,7 @@ class StoreService:
             self.flushed.reset(at)
             self.written.reset(at)
         finally:
-            self.is_flushing = False
-            self._flush_done.notify_all()
+            self._end_flushing()
 
     # --- run and close
 

@@ -168,7 +168,7 @@ class Store(StoreReader):
         queue = self.open_queues.by_key.get((topic, queue_id)) or self.open_queues.open_for_append(topic, queue_id)
         log = self.log
         group = self._group
-        store_ms = group.store_ms if group.entries and self.refuse_writes is None else self._begin_group()
+        store_ms = group.store_ms if group.store_ms and group.entries and self.refuse_writes is None else self._begin_group()
         topic_bytes = queue.topic_bytes
         body_size = len(body)
         size = FIXED_SIZE + body_size + len(topic_bytes) + len(properties)
@@ -307,7 +307,7 @@ class Store(StoreReader):
     def group_ms(self) -> int:
         """The store time of the next record. Raises the errors of `append`."""
         group = self._group
-        return group.store_ms if group.entries and self.refuse_writes is None else self._begin_group()
+        return group.store_ms if group.store_ms and group.entries and self.refuse_writes is None else self._begin_group()
 
     def append_run(self, records: bytes, checks: list[int], units: list[QueueUnits], keys: bytes, ends: list[int]) -> None:
         """Add records that the Rust kernel has encoded. `checks` has their checksums, and `ends` the log offset after each send.
@@ -334,11 +334,12 @@ class Store(StoreReader):
         if self.refuse_writes is not None:
             raise DiskFull(self.refuse_writes)
         # An elected master hands over, and its successor must catch up with the whole log. Or it commits a topic's deletion, and all
-        # replicas must delete the same messages. A group that has begun may be finished: only `look_at_clock` comes here with one.
+        # replicas must delete the same messages. A group that has begun may be finished: it comes here only for a new store time.
         if self.paused is not None and not self._group.entries:
             raise WouldBlock(self.paused)
         self.last_store_ms = stamp_ms(self.now_ms(), self.last_store_ms)
-        self._group.store_ms = self.last_store_ms
+        # Behind a blocked write, the group may stay open for seconds. Then each append reads the clock (see `forget_group_time`).
+        self._group.store_ms = self.last_store_ms if self.log.blocked is None else 0
         return self.last_store_ms
 
     def look_at_clock(self) -> None:
@@ -348,6 +349,13 @@ class Store(StoreReader):
         """
         if self._group.entries:
             self._begin_group()
+
+    def forget_group_time(self) -> None:
+        """Let the next append read the clock again. Call this if the group stays open for a while.
+
+        Otherwise a message would get a store time from before it was sent, and a consumer that starts at a time in between would skip it.
+        """
+        self._group.store_ms = 0
 
     def commit(self) -> int:
         """Write the group, dispatch up to `confirm` and return `max_phy`. Raises `DiskFull` (no record of it exists) or `DiskFailed`.

@@ -37,7 +37,7 @@ class WriteGroup:
         self.queues: dict[Queue, None] = {}
         """The queues of `entries`, as an ordered set."""
         self.store_ms = 0
-        """The store time of the group's records. The clock is read once per group."""
+        """The store time of the group's records. The clock is read for the first record, and again after this was set to 0."""
         self._blocked: BlockedGroup | None = None
 
     def close(self) -> list[DispatchEntry]:

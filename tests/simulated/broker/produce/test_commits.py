@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import errno
 from contextlib import nullcontext
-from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -15,12 +15,12 @@ from simulated.broker.harness import CONFIG, BrokerRig, Client, bodies, running
 from trmq.broker.base.commit import batcher as commits
 from trmq.broker.base.commit.pending_acks import PendingBatch
 from trmq.broker.service import Broker
+from trmq.common.record import decode_records
 from trmq.config import BrokerConfig
 from trmq.errors import DiskFailed
 from trmq.host import WouldBlock
 from trmq.remoting import RemotingClient
 from trmq.replica.quorum import Quorum
-from trmq.runtime.watermark import Watermark
 from trmq.sim.world import World
 from trmq.wire.batch import encode_batch
 from trmq.wire.codes import ResponseCode
@@ -88,6 +88,48 @@ async def test_the_sends_during_a_flush_share_one_write(autojump_clock: object, 
         assert await send_in_a_row(clients, sync_s / 5) == [0] * 4
         assert len(writes) == expected_writes
         assert trio.current_time() - began < 2.5 * sync_s, "the second flush begins when the first ends"
+
+
+@pytest.mark.parametrize("slow", ["sync", "write"])
+async def test_a_send_that_joins_a_waiting_group_gets_the_present_store_time(autojump_clock: object, slow: str) -> None:
+    """With the time of the group's first record, a consumer that starts at the time of this send would skip it."""
+    async with running(flush_disk_type="SYNC_FLUSH") as lab:
+        clients = [await lab.client(f"c{number}") for number in range(4)]
+        await all_send(lab, clients, "x")
+        if slow == "sync":
+            lab.disk.latency = commits.FLUSH_WAIT_S
+        else:
+            lab.disk.hold = lambda: commits.FLUSH_WAIT_S
+        assert await send_in_a_row(clients, commits.FLUSH_WAIT_S / 4) == [0] * 4
+        answer = await clients[0].pull("T", offset=4)
+        assert len({message.store_ms for message in decode_records(answer.body)}) == 4
+
+
+async def test_a_send_that_waits_for_no_flush_is_answered_during_one(autojump_clock: object) -> None:
+    async with running(flush_disk_type="SYNC_FLUSH") as lab, trio.open_nursery() as nursery:
+        patient, hasty = [await lab.client(name) for name in ("patient", "hasty")]
+        await patient.send("T")
+        lab.disk.latency = commits.FLUSH_WAIT_S
+        nursery.start_soon(patient.send, "T")
+        await trio.sleep(commits.FLUSH_WAIT_S / 4)
+        assert (await hasty.send("T", b"x", {"WAIT": "false"})).code == 0
+        assert lab.broker.opened.store_service.is_flushing
+        assert nursery.child_tasks, "the first flush has not ended"
+
+
+async def test_settle_writes_the_sends_that_wait_for_a_flush(autojump_clock: object) -> None:
+    """A hand-over and a new slave look only at written records. They must not miss these."""
+    async with running(flush_disk_type="SYNC_FLUSH") as lab, trio.open_nursery() as nursery:
+        clients = [await lab.client(f"c{number}") for number in range(2)]
+        await all_send(lab, clients, "x")
+        lab.disk.latency = commits.FLUSH_WAIT_S
+        nursery.start_soon(send_in_a_row, clients, commits.FLUSH_WAIT_S / 4)
+        await trio.sleep(commits.FLUSH_WAIT_S / 2)
+        log = lab.broker.store.log
+        assert log.next_phy > log.max_phy
+        await lab.broker.opened.batcher.settle()
+        assert log.next_phy == log.max_phy
+        assert len(lab.broker.opened.latest_acks.require().pending) == 2
 
 
 async def test_a_flush_that_hangs_holds_up_neither_writes_nor_timeouts(autojump_clock: object) -> None:
@@ -248,7 +290,7 @@ async def test_a_large_group_is_answered_before_what_was_stored_after_it(monkeyp
     def store(number: int) -> None:
         one.add(cast(Any, Peer()), [], Quorum(number))
 
-    never_flushing = SimpleNamespace(config=SimpleNamespace(sync_flush=False), flushed=Watermark())
+    never_flushing = Mock(config=Mock(sync_flush=False))
     one = commits.WriteBatcher(never_flushing, commit, settle, lambda batch, error: [])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(one.run)

@@ -84,6 +84,7 @@ class WriteBatcher:
         self._sleep: trio.CancelScope | None = None
         """The scope of that sleep. Its deadline limits their wait. It is None under ASYNC_FLUSH, where no batch waits for a flush."""
         self.now = trio.current_time
+        service.on_flush_ended = self._flush_ended
 
     def __len__(self) -> int:
         """How many batches wait to be committed."""
@@ -97,10 +98,11 @@ class WriteBatcher:
     def add(self, conn: AnswerSink, answers: list[Stored], quorum: Quorum) -> Iterable[bytes]:
         """Commit a read batch, now or with the next group. Returns the answers that are ready now. The others are posted later."""
         batch = PendingBatch(conn, answers, self.now(), quorum)
-        if self._sleep is not None and self._may_wait_for_flush():
+        if self._sleep is not None and self._may_wait_for_flush(answers):
             if not self._gathered:
                 self._sleep.deadline = batch.began + FLUSH_WAIT_S
             self._gathered.append(batch)
+            self._service.store.forget_group_time()
             return ()
         if self._at_once and not self._gathered and self._blocked is None and not self._answering:
             self._at_once -= 1
@@ -119,12 +121,14 @@ class WriteBatcher:
         self._wake()
         return ()
 
-    def _may_wait_for_flush(self) -> bool:
-        """Whether a flush is running, the next group is small, and nothing else has asked for its commit."""
+    def _may_wait_for_flush(self, answers: list[Stored]) -> bool:
+        """Whether a flush is running, the next group is small, and nobody needs it before the next flush."""
+        if not self._service.is_flushing or self._sleeper is None:
+            return False
         log = self._service.store.log
-        return self._service.is_flushing and self._sleeper is not None and log.next_phy - log.max_phy < FLUSH_WAIT_BYTES_MAX
+        return log.next_phy - log.max_phy < FLUSH_WAIT_BYTES_MAX and all(one.waits or one.answer is None for one in answers)
 
-    def _flushed(self, _end: int) -> None:
+    def _flush_ended(self) -> None:
         if self._gathered:
             self._wake()
 
@@ -133,6 +137,11 @@ class WriteBatcher:
         self._gathered.append(outcome := Outcome())
         self._wake()
         return outcome
+
+    async def settle(self) -> None:
+        """Return when all batches so far are written or refused, also those that wait for the end of a flush."""
+        if len(self) or self._answering:
+            await self.commit_soon().event.wait()
 
     async def commit(self) -> None:
         """Write all appended records. Raises `DiskFull`: then none is stored. There is no checkpoint unless the write must wait."""
@@ -160,12 +169,11 @@ class WriteBatcher:
         self.now = trio.lowlevel.current_clock().current_time  # faster than `trio.current_time`
         try:
             try:
-                with self._service.flushed.watching(self._flushed):
-                    while True:
-                        if len(self):
-                            await self._step()
-                        else:
-                            await self._sleep_until_woken()
+                while True:
+                    if len(self):
+                        await self._step()
+                    else:
+                        await self._sleep_until_woken()
             except trio.Cancelled:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + FINISH_S):
                     while len(self):

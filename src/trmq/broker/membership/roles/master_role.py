@@ -65,9 +65,14 @@ class MasterRole(ABC):
             on_lag=round_.replication.confirm,
             on_members=self._members_changed,
             on_begin=opened.compaction.renew_below,
-            answered=round_.acks.answered,
+            answered=self._answered,
             new_end=new_end,
         )
+
+    async def _answered(self, end: int) -> None:
+        """Return when no answer waits for the log up to `end`. The answer to a repeated send may still be with the batcher."""
+        await self._opened.batcher.settle()
+        await self._round.acks.answered(end)
 
     def _changes_dispatched(self, queue_id: int, max_offset: int) -> None:
         """A master's tables have its changes already, so it only moves the reader's position."""

@@ -64,7 +64,7 @@ async def transfer(round_: Round, broker_id: int, *, is_urgent: bool = False, ne
     rule.set_draining(True)
     try:
         with trio.move_on_after(COPY_S):
-            await opened.batcher.commit_soon().event.wait()  # the last sends may wait for the end of a flush, and are not in the log yet
+            await opened.batcher.settle()
             await master.log_copied()
         with trio.move_on_after(COPY_S if is_urgent else inf):
             await round_.acks.answered(opened.store.log.next_phy)
