@@ -17,7 +17,7 @@ WRITE_BYTES = 64 * 1024
 
 
 def channel_of(host: Host, stream: trio.abc.Stream) -> Channel:
-    """Return the stream's own channel if it offers one, or else a `StreamChannel`. TLS lies on the channel of its transport."""
+    """Return the stream's own channel if it offers one, or else a `StreamChannel`. A `TlsStream` gets a `TlsChannel` around that."""
     if isinstance(stream, TlsStream):
         return TlsChannel(stream, channel_of(host, stream.below))
     channel: Channel = stream.channel() if hasattr(stream, "channel") else StreamChannel(host, stream)
@@ -28,6 +28,22 @@ async def run_to_end(channel: Channel, receiver: Receiver, scope: trio.CancelSco
     """Run the channel, and cancel `scope` when its connection breaks."""
     await channel.run(receiver)
     scope.cancel()
+
+
+class BrokenChannel:
+    """Implements `host.Channel` for a connection that has broken. It drops all that is written."""
+
+    unsent = 0
+    is_paused = False
+
+    def write(self, data: bytes) -> None:
+        pass
+
+    def resume(self) -> None:
+        pass
+
+    async def run(self, receiver: Receiver) -> None:
+        await trio.lowlevel.checkpoint()
 
 
 class StreamChannel:

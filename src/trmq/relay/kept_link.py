@@ -24,7 +24,7 @@ from trmq.wire.codes import FLAG_RESPONSE, ResponseCode
 from trmq.wire.command import Command, encode_command
 from trmq.wire.frame import FRAME_BYTES_MAX, HEADER_BYTES_MAX
 
-from .channel import channel_of, run_to_end
+from .channel import BrokenChannel, channel_of, run_to_end
 from .destination import DIAL_AGAIN_S, DIAL_S, LAST_ANSWERS_S, Destination
 from .frames import FrameCutter
 from .room import READ_BYTES, Intake, Rooms
@@ -122,7 +122,7 @@ class KeptLink:
                 receiver = Receiver(self._wanted_of_client, self._from_client, self._flush)
                 if first:
                     self._from_client(first)
-                nursery.start_soon(run_to_end, self._client, receiver, nursery.cancel_scope)
+                nursery.start_soon(self._hear_client, receiver, nursery.cancel_scope)
                 nursery.start_soon(self._work)
                 nursery.start_soon(self._wind_down)
                 cause = STOPPING
@@ -135,6 +135,19 @@ class KeptLink:
             self._answers.close()
             self._rooms.heartbeats.used -= self._heartbeat_bytes
         return self._problem
+
+    async def _hear_client(self, receiver: Receiver, link: trio.CancelScope) -> None:
+        """Run the client's channel. When its connection breaks, cancel `link`, unless the client had closed it in order.
+
+        A consumer sends its one-way commits and closes. If an answer is unread then, a reset follows the end of its stream. `_wind_down`
+        must still pass the commits on. Answers are dropped from then on, so that the broker's connection is read to its end.
+        """
+        await self._client.run(receiver)
+        if self._session.client_has_left:
+            self._client = BrokenChannel()
+            self._flush()
+        else:
+            link.cancel()
 
     def drain(self) -> None:
         """End the link when its open requests are answered."""

@@ -16,6 +16,7 @@ from simulated.tls.peers import is_closed
 from support.defects import known_defect
 from trmq.broker.features.dedup.origins import Origins
 from trmq.errors import ConfigError
+from trmq.relay.channel import StreamChannel
 from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
 from trmq.relay.session import RelaySession
@@ -164,7 +165,15 @@ async def test_a_consumer_that_its_broker_has_expelled_returns_only_when_it_spea
         assert "g" in broker.clients.consumers
 
 
-async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_broker(autojump_clock):
+@pytest.mark.parametrize("is_reset", [False, True])
+async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_broker(autojump_clock, monkeypatch, is_reset):
+    async def read_until_reset(channel, receiver, running, read=StreamChannel._read):
+        """A client that closes with an unread answer also resets its connection, and a real socket's channel notices that."""
+        await read(channel, receiver, running)
+        running.cancel()
+
+    if is_reset:
+        monkeypatch.setattr(StreamChannel, "_read", read_until_reset)
     async with cluster("a") as lab:
         await lab.start_proxy()
         stream = await served(lab)
