@@ -24,7 +24,7 @@ from .poller import BUSY_S, current_poller
 READ_SIZE_MIN = 16 * 1024
 READ_SIZE_MAX = 256 * 1024
 
-FLOOD_BYTES = 64 * 1024
+LARGE_READ_BYTES = 32 * 1024
 """After a read of this size, a peer does not count as busy (see `poller`). A batch of small requests or records stays below it."""
 AT_REST_BYTES_MAX = 4 * 1024
 """After a larger read, the next one does not rest. Else each part of a large input, such as a client's stack dump, would be late."""
@@ -50,8 +50,9 @@ class RealStream(trio.abc.HalfCloseableStream):
         self._sending = False
         self._ended = False
         """`send_eof` was called."""
-        self._last_read_bytes = 0
-        self._resting = self._has_priority = False
+        self._floods = False
+        """The last read was large, or it has filled a reader's limit of at least `READ_SIZE_MIN`."""
+        self._resting = self._expects_more = self._has_priority = False
         self._step_ends_at: float | None = None
         """Until then, reads with priority keep the event loop. None if the last read has given it up."""
 
@@ -64,17 +65,18 @@ class RealStream(trio.abc.HalfCloseableStream):
             await self._closed()
         while True:
             now = time.monotonic()
-            busy = now - self._waits_since < BUSY_S and (self._last_read_bytes < FLOOD_BYTES or self._poller.is_small)
+            busy = now - self._waits_since < BUSY_S and (not self._floods or self._poller.is_small)
             self._waits_since = now
             try:
-                if self._resting and self._last_read_bytes <= AT_REST_BYTES_MAX:
+                if self._resting and not self._expects_more:
                     await self._poller.readable_at_rest(self._fd)
                 elif not (self._has_priority and self._is_readable_soon(now)):
                     self._step_ends_at = None
                     await self._poller.readable(self._fd, now if busy else 0.0)
                 size = self._read_size
                 data = os.read(self._fd, size if size < size_max else size_max)
-                self._last_read_bytes = len(data)
+                self._expects_more = len(data) > AT_REST_BYTES_MAX
+                self._floods = len(data) >= READ_SIZE_MIN and len(data) >= min(LARGE_READ_BYTES, size_max)
                 if len(data) == size and size < READ_SIZE_MAX:
                     self._read_size = size * 4
                 elif len(data) * 16 < size and size > READ_SIZE_MIN:

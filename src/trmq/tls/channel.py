@@ -9,7 +9,7 @@ import trio
 from trmq.host import Channel, Receiver
 from trmq.runtime.signals import Signal
 
-from .stream import CHUNK_BYTES, TlsStream
+from .stream import CHUNK_BYTES, RECORD_BYTES, TlsStream
 
 
 class TlsChannel:
@@ -17,6 +17,7 @@ class TlsChannel:
 
     The usual read is decrypted and passed to the receiver within the call from `below`. A task takes over if the receiver wants less than
     a read has brought, or if the peer must wait for its turn (see `TlsStream`). Nothing is read from `below` meanwhile.
+    So `below` may be paused although `is_paused` is false, and the task resumes it.
     """
 
     def __init__(self, stream: TlsStream, below: Channel) -> None:
@@ -32,6 +33,8 @@ class TlsChannel:
         self._piece_bytes = 0
         self._allowed = 0
         """The bytes that the receiver has asked for before the present read."""
+        self._read_bytes_max = RECORD_BYTES
+        """Three times the content of the last read. So a peer with tiny records, which are slow to decrypt, gets only small reads."""
         self._may_read = True
         """False while the task has work, and after the peer's end."""
         self._has_work = Signal()
@@ -43,6 +46,7 @@ class TlsChannel:
                 async with trio.open_nursery() as nursery:
                     self._receiver = receiver
                     nursery.start_soon(self._finish_reads, receiver)
+                    # These bytes have come with the handshake or an earlier read, so `below` will never report them.
                     if early := self._stream.early_records():
                         self._allowed = receiver.wanted()
                         self._received(early)
@@ -54,7 +58,7 @@ class TlsChannel:
             self._break()
 
     def _break(self) -> None:
-        """End `run`, and call the receiver no more."""
+        """End `run`, and ignore further reads of `below`."""
         self._receiver = None
         self._running.cancel()
 
@@ -72,7 +76,7 @@ class TlsChannel:
             return 0
         self._allowed = self._receiver.wanted()
         self.is_paused = not self._allowed
-        return 0 if self.is_paused else self._stream.read_size(self._allowed)
+        return 0 if self.is_paused else self._stream.read_size(min(self._allowed, self._read_bytes_max))
 
     def _received(self, data: bytes) -> None:
         """Decrypt one read of `below`, and give the receiver as much of it as it has asked for."""
@@ -85,7 +89,9 @@ class TlsChannel:
         except trio.BrokenResourceError:
             self._break()
             return
-        if content := stream.take(self._allowed):
+        content = stream.take(self._allowed)
+        self._read_bytes_max = 3 * len(content)
+        if content:
             receiver.received(content)
         if stream.has_content or (stream.must_wait and not stream.has_ended):
             self._leave_to_task()
@@ -133,7 +139,7 @@ class TlsChannel:
             self._receiver.sent()
 
     def _send_pieces(self) -> None:
-        """Encrypt and send waiting bytes until the transport is full. So a step is short, however large a frame is."""
+        """Encrypt and send waiting bytes until the transport is full. So a step takes only as much of a large frame as a socket does."""
         while self._pieces and not self._below.unsent:
             piece = self._pieces.popleft()
             if len(piece) > CHUNK_BYTES:

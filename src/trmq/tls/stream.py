@@ -148,11 +148,14 @@ class TlsStream(trio.abc.Stream):
         return self._in.read()
 
     def read_size(self, wanted: int) -> int:
-        """How many bytes to read from the transport for `wanted` bytes of content. Less than a record's size would often give none."""
+        """How many bytes to read from the transport for `wanted` bytes of content. A shorter read than one record often completes none."""
         return max(min(wanted - len(self._incomplete), CHUNK_BYTES), RECORD_BYTES)
 
     def feed(self, data: Buffer) -> None:
-        """Decrypt one read of the transport, and keep its content for `take`. No bytes mean its end. Raises `trio.BrokenResourceError`."""
+        """Decrypt one read of the transport, and keep its content for `take`. Raises `trio.BrokenResourceError`.
+
+        Empty `data` means that the transport has ended.
+        """
         if not data:
             self.has_ended = True
         content = self._decrypt(data)

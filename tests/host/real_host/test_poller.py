@@ -68,12 +68,12 @@ class Rounds(trio.abc.Instrument):
         self.most_steps = max(self.most_steps, self.steps)
 
 
+@pytest.mark.parametrize("limit", [20_000, 1 << 20])
 @pytest.mark.parametrize("crowded", [False, True])
 async def test_who_sends_much_at_once_takes_no_place_of_those_who_send_little(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, crowded: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, crowded: bool, limit: int
 ) -> None:
     """Only a few connections get priority, and thirty flooding peers would take all of these slots. A batch of records is no flood."""
-    monkeypatch.setattr(real_stream, "FLOOD_BYTES", 30_000)  # so much always arrives in one piece
     monkeypatch.setattr(poller, "SMALL", 0 if crowded else 1)
     monkeypatch.setattr(real_stream, "BUSY_S", 1e9)
     host = RealHost(tmp_path)
@@ -81,9 +81,9 @@ async def test_who_sends_much_at_once_takes_no_place_of_those_who_send_little(
     with socket.create_connection(host.bound(listener)) as peer:
         async with listener, await listener.accept() as stream:
             stream._read_size = real_stream.READ_SIZE_MAX
-            for size, busy in ((20_000, 1), (real_stream.FLOOD_BYTES, 1), (1, 0 if crowded else 1), (1, 1)):
+            for size, busy in ((17_000, 1), (min(limit, real_stream.LARGE_READ_BYTES), 1), (1, 0 if crowded else 1), (1, 1)):
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(stream.receive_some, 1 << 20)
+                    nursery.start_soon(stream.receive_some, limit)
                     await trio.testing.wait_all_tasks_blocked()
                     assert len(current_poller()._busy) == busy
                     peer.sendall(bytes(size))

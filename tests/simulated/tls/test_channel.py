@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -15,6 +16,7 @@ from trmq.host import Receiver
 from trmq.relay.channel import channel_of
 from trmq.sim.world import World
 from trmq.tls import client_host, server_host, trust_watch
+from trmq.tls.channel import TlsChannel
 from trmq.tls.stream import CHUNK_BYTES, RECORD_BYTES
 
 IP = "10.9.0.1"
@@ -102,6 +104,24 @@ async def test_a_large_frame_is_encrypted_only_as_far_as_the_transport_takes_it(
     channel.write(bytes(16 << 20))
     assert 0 < sum(sizes) < 4 << 20
     assert channel.unsent > 12 << 20
+
+
+@pytest.mark.parametrize(("record_bytes", "largest_read"), [(1, RECORD_BYTES), (1024, CHUNK_BYTES), (RECORD_BYTES, CHUNK_BYTES)])
+async def test_only_a_peer_whose_records_have_content_gets_large_reads(autojump_clock, ca, record_bytes, largest_read):
+    """A socket's channel reads as much as it is asked for, and all ready sockets are served in one step."""
+    dialled, accepted = await Ends(ca).connect()
+    arrived = b"".join([dialled.encrypt(bytes(record_bytes)) for _ in range(300_000 // (record_bytes + 22))])
+    sizes = []
+
+    async def read_all(receiver):
+        while sum(sizes) < len(arrived):
+            if size := receiver.wanted():
+                receiver.received(arrived[sum(sizes) :][:size])
+                sizes.append(size)
+            await trio.lowlevel.checkpoint()
+
+    await TlsChannel(accepted, Mock(run=read_all)).run(collecting([]))
+    assert largest_read * 0.7 < max(sizes) <= largest_read
 
 
 async def test_an_altered_record_ends_the_run_and_passes_nothing_on(autojump_clock, ca):
