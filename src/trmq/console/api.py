@@ -134,7 +134,7 @@ class Api:
             logger.warning(NO_USERS)
 
     async def _sampled(self, view: Callable[[Watcher], object], request: Request) -> object:
-        """Serve a view of the watcher's samples."""
+        """Serve a view of the watcher's samples. A new visitor may wait a moment for new ones."""
         await self._watcher.visit()
         return view(self._watcher)
 

@@ -1,6 +1,6 @@
 """`Watcher`: samples the cluster for the console at intervals, because servers announce no changes.
 
-The lists on the console's pages come from its memory, so a server that hangs does not hold them up.
+The lists on the console's pages come from its memory, so a server that hangs delays them by `FRESH_WAIT_S` at most.
 
 Each machine of a cluster has a console, and most of the time nobody looks at it. A sample of the topics or the groups reads each queue at
 the master. So these tables are sampled often only while the console has a visitor.
@@ -44,7 +44,7 @@ BROKERS_S = 2.0
 TABLES_S = 5.0
 """The shortest pause between two samples of the topics, or of the consumer groups."""
 UNVISITED_S = 30.0
-"""That pause while the console has no visitor."""
+"""The pause between two samples of those tables while the console has no visitor."""
 VISIT_S = 60.0
 """The console has a visitor for this long after a request."""
 FRESH_WAIT_S = 1.0
@@ -97,6 +97,8 @@ class Watcher:
         """The broker groups that the name servers have listed without any broker."""
         self._brokers_tried = trio.Event()
         self._visited_until = -math.inf
+        self._fresh_by = -math.inf
+        """Until then, requests wait for new samples. Later ones do not, so a sample that hangs delays only the first page."""
         self._visitor_came = Broadcast()
         self._outdated: set[str] = set()
         """The tables whose next sample was put off for lack of a visitor."""
@@ -116,9 +118,12 @@ class Watcher:
 
     async def visit(self) -> None:
         """Note that somebody looks at the samples. If some were put off, wait up to `FRESH_WAIT_S` for them."""
-        self._visited_until = trio.current_time() + VISIT_S
-        self._visitor_came.notify_all()
-        with trio.move_on_after(FRESH_WAIT_S):
+        now = trio.current_time()
+        if now > self._visited_until:
+            self._fresh_by = now + FRESH_WAIT_S
+            self._visitor_came.notify_all()
+        self._visited_until = now + VISIT_S
+        with trio.move_on_at(self._fresh_by):
             while self._outdated:
                 await self._sample_ended.wait()
 
@@ -133,7 +138,7 @@ class Watcher:
         """Sample a table for ever.
 
         Between two samples it rests `REST` times as long as the last one took, but at least `TABLES_S` and at most `PAUSE_MAX_S`. Then it
-        waits for a visitor, until `UNVISITED_S` have passed.
+        waits for a visitor, but only until `UNVISITED_S` after the last sample.
         """
         while True:
             began = trio.current_time()

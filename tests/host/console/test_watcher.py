@@ -143,6 +143,8 @@ async def test_a_table_is_sampled_seldom_until_a_visitor_comes(autojump_clock, s
         came = trio.current_time()
         await watcher.visit()
         assert trio.current_time() - came == pytest.approx(min(sample_s, FRESH_WAIT_S))
+        await watcher.visit()
+        assert trio.current_time() - came <= FRESH_WAIT_S, "only the first request waits"
         if sample_s < FRESH_WAIT_S:
             assert len(ends) == 4, "the visitor gets a new sample"
             await trio.sleep(VISIT_S)
