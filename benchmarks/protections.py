@@ -17,7 +17,7 @@ from pathlib import Path
 
 from shared.grpc_sides import start_client
 from shared.ordinary import ORDINARY
-from shared.shop_loads import GROUPS, MESSAGES, MIXED, PASSWORD, TOPICS, USER, WITHOUT_PROTECTIONS, ShopTurns, WrittenShopSide, groups_of
+from shared.shop_loads import MESSAGES, MIXED, PASSWORD, TOPICS, USER, WITHOUT_PROTECTIONS, ShopTurns, WrittenShopSide, groups_of
 from shared.sides import Kind, Side
 from shared.turns import Line, add_options, report
 
@@ -60,7 +60,7 @@ class GrpcClientSide(WrittenShopSide):
 
 class PythonClientSide(WrittenShopSide):
     def connect(self, stack: ExitStack, load: list[str]) -> None:
-        arguments = [str(self.cluster.application_file), str(TOPICS), ",".join(groups_of(load)[:GROUPS]), self.cluster.all_pids()]
+        arguments = [str(self.cluster.application_file), str(TOPICS), ",".join(groups_of(load)), self.cluster.all_pids()]
         command = [self.kind.python, "-m", "shared.python_shop", *arguments]
         env = os.environ | {"PYTHONPATH": os.pathsep.join([str(Path(__file__).parent), str(self.kind.tree / "src")])}
         self.client = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env))
@@ -91,9 +91,8 @@ def main() -> None:
         line = LINES[name]
         titles = [AS_WRITTEN, WITH_POLICIES, OPEN] if line is JAVA else [AS_WRITTEN, OPEN]
         kinds: list[Kind] = [Protections("trmq", options.python, title) for title in titles]
-        report(
-            iter([(line, ProtectionTurns(line, kinds, options).measure())]), kinds, options, str(ORDINARY) if line is PYTHON else MESSAGES
-        )
+        messages = str(ORDINARY) if line is PYTHON else MESSAGES
+        report(iter([(line, ProtectionTurns(line, kinds, options).measure())]), kinds, options, messages)
 
 
 if __name__ == "__main__":

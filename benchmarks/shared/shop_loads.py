@@ -27,7 +27,6 @@ from support.waiting import wait_until
 QUEUES = 8
 TOPICS, GROUPS = 20, 2
 """The defaults of `Shop.java`."""
-LATE_GROUP = "shop_late"
 MIXED = "shop --timers 5 --transactions 2"
 MESSAGES = "80 to 3,900 bytes, one of six tags, two keys, two user properties"
 WARM_WINDOW_S = {"trmq": 12.0, "apache": 30.0}
@@ -78,8 +77,7 @@ def option_of(load: list[str], name: str, default: int) -> int:
 
 
 def groups_of(load: list[str]) -> list[str]:
-    """The consumer groups that keep up, and the one that may read a backlog."""
-    return [*(f"shop_c{number}" for number in range(option_of(load, "--groups", GROUPS))), LATE_GROUP]
+    return [f"shop_c{number}" for number in range(option_of(load, "--groups", GROUPS))]
 
 
 def open_shop(port: int, name_server_port: int, load: list[str]) -> None:
