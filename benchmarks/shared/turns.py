@@ -252,6 +252,9 @@ def notes(line: Line, results: Results) -> Iterator[str]:
     """All that makes a figure doubtful."""
     for title, result in results.items():
         found, windows = list(result.notes), result.windows
+        # The servers import trmq from the checkout, and not from the environment. A kernel that is only installed there does not count.
+        if result.python_puts and not result.kernel_puts and title != "pure":
+            found.append("stored no message with its kernel: if its checkout has none, run `python hatch_build.py` there")
         if failed := sum(one["err"] + one["notok"] for one in windows):
             found.append(f"had {failed:,} sends without SEND_OK, which do not count")
         if line.paced and (reached := statistics.mean(one["per_s"] for one in windows)) < HELD_RATE * line.rate:
