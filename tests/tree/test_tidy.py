@@ -139,6 +139,7 @@ SHELL_MODULES = {
     "log/check/check_seals.py",
     "relay/broker_ports.py",
     "relay/channel.py",
+    "relay/tls_channel.py",
     "relay/copying.py",
     "relay/destination.py",
     "relay/kept_link.py",

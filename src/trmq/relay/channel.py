@@ -9,8 +9,9 @@ import trio
 
 from trmq.host import Channel, Host, Receiver
 from trmq.runtime.signals import Signal
-from trmq.tls.channel import TlsChannel
 from trmq.tls.stream import TlsStream
+
+from .tls_channel import TlsChannel
 
 FIRST_READ_BYTES = 4 * 1024
 WRITE_BYTES = 64 * 1024

@@ -8,8 +8,7 @@ import trio
 
 from trmq.host import Channel, Receiver
 from trmq.runtime.signals import Signal
-
-from .stream import CHUNK_BYTES, RECORD_BYTES, TlsStream
+from trmq.tls.stream import CHUNK_BYTES, RECORD_BYTES, TlsStream
 
 
 class TlsChannel:

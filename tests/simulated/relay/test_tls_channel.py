@@ -10,17 +10,23 @@ import pytest
 import trio
 from trio.testing import MemoryReceiveStream
 
+from simulated.tls.certificates import Authority
 from trmq import Tls
 from trmq.config import NamesrvConfig
 from trmq.host import Receiver
 from trmq.relay.channel import channel_of
+from trmq.relay.tls_channel import TlsChannel
 from trmq.sim.world import World
 from trmq.tls import client_host, server_host, trust_watch
-from trmq.tls.channel import TlsChannel
 from trmq.tls.stream import CHUNK_BYTES, RECORD_BYTES
 
 IP = "10.9.0.1"
 ADDRESS = (IP, 9876)
+
+
+@pytest.fixture
+def ca(tmp_path):
+    return Authority(tmp_path / "ca")
 
 
 class Ends:
