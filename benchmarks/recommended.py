@@ -19,8 +19,8 @@ from dataclasses import dataclass
 
 from shared.cold_cache import drop_from_cache
 from shared.shop_loads import MESSAGES, RECOMMENDED, ShopTurns
-from shared.sides import Kind, Side, Window, touch_memory
-from shared.turns import CPU, MIB, RATE, Line, Result, add_options, kinds_of, machine, notes, number, show
+from shared.sides import Kind, Side, Window
+from shared.turns import CPU, RATE, Line, Result, add_options, kinds_of, machine, notes, number, show
 
 from process.rig.slow_disk import set_delays
 
@@ -69,7 +69,6 @@ def measure(side: Side, case: Case, seconds: float, new_group: str) -> Window:
     if case.has_backlog:
         drop_from_cache(side.cluster.folder, [broker.pid for broker in brokers])
         request += f" --backlog {new_group}"
-    touch_memory(512 * MIB)
     window = side.window(request)
     window[RATE] = window["per_s"]
     window["err"] += settling["err"] + settling["notok"]
@@ -131,7 +130,7 @@ def table(rounds: Rounds) -> Iterator[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_options(parser, shapes=False)
-    parser.set_defaults(rounds=3, secs=10, warm=420, warm_trmq=48, warm_more=60)
+    parser.set_defaults(rounds=3, secs=10, warm=420, warm_trmq=48, warm_more=0)
     options = parser.parse_args()
     kinds = kinds_of(parser, options)
     rounds: Rounds = json.loads(options.json.read_text()) if options.json and options.json.exists() else {}
