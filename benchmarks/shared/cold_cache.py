@@ -16,13 +16,13 @@ CACHED_SHARE_MAX = 0.05
 
 
 def drop_from_cache(folder: Path, pids: Iterable[int]) -> None:
-    """Drop the commit logs and the queues below `folder`. Ends the program if the logs stay in the page cache.
+    """Drop the commit logs, their checksums and the queues below `folder`. Ends the program if the logs stay in the page cache.
 
     Linux keeps the pages that a process has mapped, as Apache's broker has its store. So the processes `pids` give those up first.
     """
     os.sync()
     logs = [path for path in folder.glob("**/commitlog/*") if path.is_file()]
-    files = [*logs, *(path for path in folder.glob("**/consumequeue/**/*") if path.is_file())]
+    files = [*logs, *(path for name in ("consumequeue", "checksums") for path in folder.glob(f"**/{name}/**/*") if path.is_file())]
     for pid in pids:
         _page_out(pid, set(map(str, files)))
     for path in files:
