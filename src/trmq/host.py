@@ -63,6 +63,9 @@ class File(Protocol):
 class NotInMemory(Exception):
     """A read needs bytes that are not in memory (a cold read). `Disk.load` fetches them in a thread, then the read can be tried again."""
 
+    ahead: Sequence[tuple[int, int]] = ()
+    """The offsets and sizes in the same file that the reader needs next. A load may fetch them too, which saves a load for each."""
+
     def __init__(self, file: File, offset: int, size: int) -> None:
         super().__init__(f"{size} bytes at {offset} of {file.path}")
         self.file = file

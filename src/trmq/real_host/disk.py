@@ -64,8 +64,8 @@ class RealDisk:
 
     async def load(self, missing: NotInMemory) -> None:
         file = cast("RealFile", missing.file)
-        await self._threads.run_in_pool(partial(file.load, missing.offset, missing.size), self._threads.load_limiter)
-        self.meter.note_bulk(1 + missing.size // PIECE_BYTES)
+        await self._threads.run_in_pool(partial(file.load, missing.offset, missing.size, missing.ahead), self._threads.load_limiter)
+        self.meter.note_bulk(1 + len(missing.ahead) + missing.size // PIECE_BYTES)
 
     async def read_uncached(self, path: str, offset: int, size: int) -> bytes:
         found: list[bytes] = []

@@ -10,7 +10,7 @@ import errno
 import os
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from time import perf_counter
 from typing import TYPE_CHECKING
@@ -207,8 +207,16 @@ class RealFile:
             except OSError as error:
                 raise DiskFailed(f"cannot make {self.path} durable: {error.strerror}") from error
 
-    def load(self, offset: int, size: int) -> None:
-        """Load a part of the file into the page cache. Runs in a thread. An error is not raised here, but by the next read."""
+    def load(self, offset: int, size: int, ahead: Sequence[tuple[int, int]] = ()) -> None:
+        """Load a part of the file into the page cache, and then the parts `ahead`. Runs in a thread, and raises no error."""
+        self._load_missing(offset, size)
+        with suppress(DiskFailed, OSError), self:  # a part that cannot be read gets a load of its own, which keeps the error
+            for later_offset, later_size in ahead:
+                with self._threads.meter.timing(Work.READ, is_proof=False):  # it may be in memory, and then says nothing about the disk
+                    calls.pread(self._fd, later_size, later_offset)
+
+    def _load_missing(self, offset: int, size: int) -> None:
+        """Load the part that a read has missed. An error is not raised here, but by the next read."""
         with suppress(DiskFailed), self, self._threads.meter.timing(Work.READ):
             try:
                 loaded = len(calls.pread(self._fd, size, offset))

@@ -106,6 +106,25 @@ def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk,
     trio.run(disk.load, missing.value)  # too late: nothing happens
 
 
+def test_one_load_also_fetches_the_parts_ahead_and_keeps_no_error_of_them(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = disk.open("segment", 1 << 20)
+    offsets = []
+
+    def pread(fd: int, size: int, offset: int) -> bytes:
+        offsets.append(offset)
+        if offset == 90_000:
+            raise OSError(errno.EIO, "Input/output error")
+        return bytes(size)
+
+    monkeypatch.setattr(os, "pread", pread)
+    missing = NotInMemory(file, 0, 4)
+    missing.ahead = [(30_000, 4), (60_000, 4), (90_000, 4)]
+    trio.run(disk.load, missing)
+    assert offsets == [0, 30_000, 60_000, 90_000]
+    assert not file._not_loaded
+    file.close()
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="asks Linux for the pages in memory")
 @pytest.mark.parametrize("caches_holes", [True, False])
 def test_so_it_is_where_the_file_system_refuses_such_reads(disk: RealDisk, monkeypatch: pytest.MonkeyPatch, caches_holes: bool) -> None:

@@ -14,7 +14,7 @@ from simulated.log.store_world import BORN, SMALL, Machine, everything, put, ser
 from support.defects import known_defect
 from support.patching import costly_items
 from trmq.common.record import HEAD_V4, MAGIC_V1, encode_record
-from trmq.host import WouldBlock
+from trmq.host import NotInMemory, WouldBlock
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNIT
@@ -38,6 +38,28 @@ async def test_long_keys_are_indexed_a_few_at_a_time(autojump_clock: object) -> 
         assert len(store.index.waiting) > 15
         assert len(store.query("T", f"{19:032000}", 9, 0, 1 << 60)[0]) == 1
         assert store.index.keys_waiting == 0
+
+
+async def test_a_cold_pull_names_its_further_records_of_the_segment_for_the_same_load(autojump_clock: object) -> None:
+    async with serving(Machine(), attrs.evolve(WIDE, segment_size=1 << 20)) as service:
+        store = service.store
+        puts = []
+        for _ in range(25):
+            puts.append(put(service, "T", 0, b"wanted"))
+            put(service, "T", 1, bytes(100_000))
+            store.commit()
+        await service.flush()
+        segment = store.log.segments[1]
+        own = [one for one in puts if segment.base <= one.phy_offset < segment.end]
+        assert puts[0] not in own
+        assert puts[-1] not in own
+        store.disk.evict(segment.path)
+        store.disk.memory_only = True
+        with pytest.raises(NotInMemory) as raised:
+            store.pull("T", 0, 0, 32, 1 << 20)
+        store.disk.memory_only = False
+        missing = raised.value
+        assert [(missing.offset, missing.size), *missing.ahead] == [(one.phy_offset - segment.base, one.size) for one in own]
 
 
 async def test_a_query_reads_large_records_one_at_a_time(autojump_clock: object) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from trmq import kernel
 from trmq.errors import CorruptRecord, Unreadable
-from trmq.host import Buffer
+from trmq.host import Buffer, NotInMemory
 from trmq.log.base.damage import Damaged
 from trmq.log.base.placeholder import GivenUp, placeholders_in
 from trmq.log.commitlog.checked import CheckedLog
@@ -132,15 +132,25 @@ class Blocks:
         block = memoryview(b"")
         for start, size in zip(starts, sizes, strict=True):
             at = start - block_start
-            if at + size > block_size and in_blocks:
-                block_start, block = self._block(start, log_end)
-                at = start - block_start
-                block_size = len(block)
-            view = block[at:stop] if at >= 0 and (stop := at + size) <= block_size else self._read(start, size)
+            try:
+                if at + size > block_size and in_blocks:
+                    block_start, block = self._block(start, log_end)
+                    at = start - block_start
+                    block_size = len(block)
+                view = block[at:stop] if at >= 0 and (stop := at + size) <= block_size else self._read(start, size)
+            # The pull begins again after each load. With one load for each record, 32 records would take 32 loads and 500 reads.
+            except NotInMemory as missing:
+                missing.ahead = self._after(start, starts, sizes)
+                raise
             if view is None:
                 raise CorruptRecord(f"a queue unit points to {size} bytes at {start} but the log ends at {log_end}; run `trmq store check`")
             found.append(view)
         return found
+
+    def _after(self, phy: int, starts: Sequence[int], sizes: Sequence[int]) -> list[tuple[int, int]]:
+        """The records that follow log offset `phy` in its segment, each as its offset in that file and its size."""
+        base = phy - phy % self._segment_size
+        return [(start - base, size) for start, size in zip(starts, sizes, strict=True) if phy < start < base + self._segment_size]
 
     def _block(self, start: int, log_end: int) -> tuple[int, memoryview]:
         """Return the start and the bytes of the block that contains log offset `start`. It is empty if the disk cannot read all of it."""
