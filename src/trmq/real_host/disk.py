@@ -64,8 +64,16 @@ class RealDisk:
 
     async def load(self, missing: NotInMemory) -> None:
         file = cast("RealFile", missing.file)
-        await self._threads.run_in_pool(partial(file.load, missing.offset, missing.size, missing.ahead), self._threads.load_limiter)
-        self.meter.note_bulk(1 + len(missing.ahead) + missing.size // PIECE_BYTES)
+        pieces = 1 + missing.size // PIECE_BYTES
+
+        def load_all() -> None:
+            nonlocal pieces
+            file.load(missing.offset, missing.size)
+            if missing.ahead:
+                pieces += file.load_ahead(missing.ahead)
+
+        await self._threads.run_in_pool(load_all, self._threads.load_limiter)
+        self.meter.note_bulk(pieces)  # only what has reached the disk, or a slow disk would pass for a busy one
 
     async def read_uncached(self, path: str, offset: int, size: int) -> bytes:
         found: list[bytes] = []

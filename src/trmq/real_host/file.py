@@ -37,6 +37,8 @@ SEEK_DATA: int | None = getattr(os, "SEEK_DATA", None)
 FULL_SYNC: int | None = None
 if sys.platform == "darwin":  # pragma: no cover
     FULL_SYNC = fcntl.F_FULLFSYNC
+AHEAD_S = 0.5
+"""A load reads ahead for at most this long, because other reads and a stop wait for its thread."""
 _WRITE = Work.WRITE  # each message needs it, and a member of an enum is slow to look up
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
@@ -207,16 +209,8 @@ class RealFile:
             except OSError as error:
                 raise DiskFailed(f"cannot make {self.path} durable: {error.strerror}") from error
 
-    def load(self, offset: int, size: int, ahead: Sequence[tuple[int, int]] = ()) -> None:
-        """Load a part of the file into the page cache, and then the parts `ahead`. Runs in a thread, and raises no error."""
-        self._load_missing(offset, size)
-        with suppress(DiskFailed, OSError), self:  # a part that cannot be read gets a load of its own, which keeps the error
-            for later_offset, later_size in ahead:
-                with self._threads.meter.timing(Work.READ, is_proof=False):  # it may be in memory, and then says nothing about the disk
-                    calls.pread(self._fd, later_size, later_offset)
-
-    def _load_missing(self, offset: int, size: int) -> None:
-        """Load the part that a read has missed. An error is not raised here, but by the next read."""
+    def load(self, offset: int, size: int) -> None:
+        """Load a part of the file into the page cache. Runs in a thread. An error is not raised here, but by the next read."""
         with suppress(DiskFailed), self, self._threads.meter.timing(Work.READ):
             try:
                 loaded = len(calls.pread(self._fd, size, offset))
@@ -227,6 +221,25 @@ class RealFile:
                         self._in_memory = not pages.holds(offset, loaded)
             except OSError as error:
                 self._not_loaded[offset, size] = error.with_traceback(None)
+
+    def load_ahead(self, parts: Sequence[tuple[int, int]]) -> int:
+        """Load those of the parts that are not in the page cache, for at most `AHEAD_S`. Runs in a thread, and returns how many it read.
+
+        It raises no error. A part that cannot be read gets a `load` of its own later.
+        """
+        from .page_cache import PageCache  # imported late: it needs ctypes
+
+        count = 0
+        until = perf_counter() + AHEAD_S
+        with suppress(DiskFailed, OSError), self, closing(PageCache(self._fd)) as pages:
+            for offset, size in parts:
+                if perf_counter() > until:
+                    break
+                if not pages.holds(offset, size):
+                    with self._threads.meter.timing(Work.READ):
+                        calls.pread(self._fd, size, offset)
+                    count += 1
+        return count
 
     def __enter__(self) -> None:
         """Keep the descriptor open while a thread uses it. Raises `DiskFailed` if the file is closed already."""

@@ -139,8 +139,8 @@ class KeptLink:
     async def _hear_client(self, receiver: Receiver, link: trio.CancelScope) -> None:
         """Run the client's channel. When its connection breaks, cancel `link`, unless the client had closed it in order.
 
-        A consumer sends its one-way commits and closes. If an answer is unread then, a reset follows the end of its stream. `_wind_down`
-        must still pass the commits on. Answers are dropped from then on, so that the broker's connection is read to its end.
+        A consumer sends its one-way commits and closes. If an answer reaches it after that, a reset follows the end of its stream.
+        `_wind_down` must still pass the commits on. Later answers are dropped, so that the broker's connection is read to its end.
         """
         await self._client.run(receiver)
         if self._session.client_has_left:

@@ -106,21 +106,24 @@ def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk,
     trio.run(disk.load, missing.value)  # too late: nothing happens
 
 
-def test_one_load_also_fetches_the_parts_ahead_and_keeps_no_error_of_them(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    file = disk.open("segment", 1 << 20)
+@pytest.mark.skipif(sys.platform != "linux", reason="asks Linux for the pages in memory")
+def test_a_load_fetches_and_counts_only_the_cold_parts_ahead(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = disk.open("segment", 100 << 20)
+    file.write_at(30 << 20, b"warm")
     offsets = []
 
     def pread(fd: int, size: int, offset: int) -> bytes:
         offsets.append(offset)
-        if offset == 90_000:
+        if offset == 90 << 20:
             raise OSError(errno.EIO, "Input/output error")
         return bytes(size)
 
     monkeypatch.setattr(os, "pread", pread)
     missing = NotInMemory(file, 0, 4)
-    missing.ahead = [(30_000, 4), (60_000, 4), (90_000, 4)]
+    missing.ahead = [(30 << 20, 4), (60 << 20, 4), (90 << 20, 4)]
     trio.run(disk.load, missing)
-    assert offsets == [0, 30_000, 60_000, 90_000]
+    assert offsets == [0, 60 << 20, 90 << 20]
+    assert disk.meter.bulk_since(0) == 2
     assert not file._not_loaded
     file.close()
 

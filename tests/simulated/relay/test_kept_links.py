@@ -168,7 +168,7 @@ async def test_a_consumer_that_its_broker_has_expelled_returns_only_when_it_spea
 @pytest.mark.parametrize("is_reset", [False, True])
 async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_broker(autojump_clock, monkeypatch, is_reset):
     async def read_until_reset(channel, receiver, running, read=StreamChannel._read):
-        """A client that closes with an unread answer also resets its connection, and a real socket's channel notices that."""
+        """An answer to a client that has closed causes a reset, and a real socket's channel notices that."""
         await read(channel, receiver, running)
         running.cancel()
 

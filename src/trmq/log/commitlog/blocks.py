@@ -150,7 +150,8 @@ class Blocks:
     def _after(self, phy: int, starts: Sequence[int], sizes: Sequence[int]) -> list[tuple[int, int]]:
         """The records that follow log offset `phy` in its segment, each as its offset in that file and its size."""
         base = phy - phy % self._segment_size
-        return [(start - base, size) for start, size in zip(starts, sizes, strict=True) if phy < start < base + self._segment_size]
+        end = base + self._segment_size
+        return [(start - base, size) for start, size in zip(starts, sizes, strict=True) if phy < start < start + size <= end]
 
     def _block(self, start: int, log_end: int) -> tuple[int, memoryview]:
         """Return the start and the bytes of the block that contains log offset `start`. It is empty if the disk cannot read all of it."""
