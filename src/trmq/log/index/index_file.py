@@ -48,7 +48,7 @@ LOAD_SLOTS = 256 * PAGE_SLOTS
 """Slots that one step loads."""
 NEAR_BYTES = 4 << 20
 """Bytes of entries that a start reads with one call when it needs many."""
-WRITE_PAGES = 512
+WRITE_PAGES = 256
 """Pages of slots, or as many bytes of entries, that one step copies or writes."""
 REMEDY = "the index is built again from the log"
 _SECONDS_MAX = 0x7FFFFFFF
@@ -579,14 +579,17 @@ class IndexFile:
                 yield None
         yield self._file()
 
-    def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File | None]:
-        """Write pages with pauses, adjacent ones with one call. Then yield the file."""
+    def _write_slots(self, pages: dict[int, bytes]) -> Iterator[File]:
+        """Write pages in steps, adjacent ones with one call, and yield the file after each step.
+
+        A few thousand keys change nearly all pages. One sync of all 20 MB would hold up the flushes of the log for some 30 ms.
+        """
         numbers = list(pages)
         for at in range(0, len(numbers), WRITE_PAGES):
             for _, neighbours in groupby(enumerate(numbers[at : at + WRITE_PAGES]), lambda pair: pair[1] - pair[0]):
                 run = [number for _, number in neighbours]
                 self._file().write_at(HEADER_SIZE + run[0] * PAGE_SLOTS * 4, b"".join(pages[number] for number in run))
-            yield None if at + WRITE_PAGES < len(numbers) else self._file()
+            yield self._file()
 
     def _header(self) -> bytes:
         return HEADER.pack(self.begin_ms, self.end_ms, self.begin_phy, self.end_phy, self.slots_used, self.count)
