@@ -220,7 +220,10 @@ async def keep_indexes(durability: Durability, flushed: Watermark, cleaner: Clea
                     await flushed.reach(offset)
         except OffsetOutOfRange:  # the log was truncated
             continue
-        schedule.ended(written=await _write_back(durability, cleaner))
+        if schedule.begin():
+            schedule.ended(written=await _write_back(durability, cleaner))
+        else:
+            await durability.save_checksums_and_marks()
 
 
 async def _write_back(durability: Durability, cleaner: Cleaner) -> bool:

@@ -186,6 +186,14 @@ class Durability:
         for step in self.store.indexes.save_ledger(mark, {} if index is None else index.spans()):
             await self._sync_step(step)
 
+    async def save_checksums_and_marks(self) -> None:
+        """Make durable what a start cannot derive from the log, and leave the indexes. Raises `DiskFailed`."""
+        async with self._writing_back:
+            self.raise_if_failed()
+            await self._sync_checksums()
+            with suppress(DiskFull):  # the next call tries again
+                await self.marks.save()
+
     async def _sync_checksums(self) -> None:
         """Make the checksums durable. Otherwise a power cut would leave records whose headers can change unnoticed."""
         bases = self.store.log.unsynced_checks()

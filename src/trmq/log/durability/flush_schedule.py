@@ -17,6 +17,9 @@ from trmq.log.durability.durability import Durability
 SPACE_RETRY_S = 1.0
 WRITE_BACK_REST = 10
 """After a write-back, pause for this many times its duration."""
+TIMED_WRITE_BACK_REST = 200
+"""While little log is added, pause for this many times its duration, but for at most `TIMED_REST_MAX_S`."""
+TIMED_REST_MAX_S = 60.0
 
 
 class FlushSchedule:
@@ -56,13 +59,20 @@ class WriteBackSchedule:
     """Decides when the indexes are written to their files: after `write_back_bytes` of log, or after `write_back_interval_s`.
 
     A slow write-back (thousands of queues, the whole hash table of the key index) gets only a small share of the time, until a restart
-    would have to parse more than `write_back_bytes_max`.
+    would have to parse more than `write_back_bytes_max`. Its share is smaller still while a restart has less than `write_back_bytes` to
+    parse: the keys of 1 MB of log can change 10 MB of the hash table, and the syncs of those delay the flushes of the log.
+
+    After a power cut, only the checksums and the flush mark can show damage. So they are synced in each interval, also if the write-back is
+    put off.
     """
 
     def __init__(self, durability: Durability, clock: Callable[[], float]) -> None:
         self._durability = durability
         self._clock = clock
-        self._pause_s = 0.0
+        self._rested_at = -inf
+        """Until then, only `write_back_bytes_max` of log start a write-back."""
+        self._put_off_until = -inf
+        """Until then, the end of an interval starts no write-back."""
         self._since = durability.indexed
         """The log offset from which new bytes count.
 
@@ -73,18 +83,28 @@ class WriteBackSchedule:
         """The time and the flushed end of the log at the start of the latest write-back."""
 
     def waits(self) -> Iterator[tuple[int, float]]:
-        """Yield the waits before the next write-back. Each is a log offset and a time, and ends when the flush or the clock gets there.
+        """Yield the waits before the next `begin`. Each is a log offset and a time, and ends when the flush or the clock gets there.
 
         The first waits for any new record, the second is the pause after the last write-back, and the third is the regular interval. After
         a truncation the driver begins again.
         """
         yield self._durability.indexed + 1, inf
         store = self._durability.store
-        now = self._clock()
+        interval_end = self._clock() + store.config.write_back_interval_s
         since = min(self._since, store.flushed)
-        yield since + store.config.write_back_bytes_max, now + self._pause_s
-        yield since + store.config.write_back_bytes, now + store.config.write_back_interval_s
-        self._began = self._clock(), store.flushed
+        yield since + store.config.write_back_bytes_max, min(self._rested_at, interval_end)
+        yield since + store.config.write_back_bytes, interval_end
+
+    def begin(self) -> bool:
+        """Return whether a write-back begins now, after the `waits`. If it is put off, the driver syncs only checksums and marks."""
+        store = self._durability.store
+        now = self._clock()
+        self._since = min(self._since, store.flushed)
+        enough_bytes = store.config.write_back_bytes if now >= self._rested_at else store.config.write_back_bytes_max
+        if now < self._put_off_until and store.flushed - self._since < enough_bytes:
+            return False
+        self._began = now, store.flushed
+        return True
 
     def ended(self, *, written: bool) -> None:
         """Note that the write-back is over, and compute the next pause.
@@ -92,6 +112,9 @@ class WriteBackSchedule:
         If the disk was full, the driver first waits for `SPACE_RETRY_S`.
         """
         began, end = self._began
+        now = self._clock()
+        duration = now - began
+        self._rested_at = self._put_off_until = now + duration * WRITE_BACK_REST
         if written:
             self._since = end
-        self._pause_s = (self._clock() - began) * WRITE_BACK_REST
+            self._put_off_until = max(self._rested_at, now + min(duration * TIMED_WRITE_BACK_REST, TIMED_REST_MAX_S))
