@@ -38,7 +38,7 @@ async def serve_console(
 ) -> None:
     """Serve the console at the listener until it is cancelled. Only the watcher gets the `credentials`."""
     async with connect(namesrv, host=host, credentials=credentials) as mq, trio.open_nursery() as nursery:
-        watcher = Watcher(mq, host.wall_ms)
+        watcher = Watcher(mq, host.wall_ms, host.random.uniform)
         nursery.start_soon(watcher.run)
         api = Api(watcher, partial(connect, namesrv, host=host), switches, require_login=require_login)
         nursery.start_soon(api.warn_if_nobody_can_log_in)

@@ -40,11 +40,13 @@ from .timeline import Timeline
 logger = logging.getLogger("trmq.console")
 
 BROKERS_S = 2.0
-"""The pause between two samples of the brokers."""
+"""The longest pause between two samples of the brokers."""
 TABLES_S = 5.0
 """The shortest pause between two samples of the topics, or of the consumer groups."""
-UNVISITED_S = 30.0
-"""The pause between two samples of those tables while the console has no visitor."""
+UNVISITED_S = {"groups": 30.0, "topics": 300.0}
+"""The longest pause between two samples of each table while the console has no visitor. Only the groups have a history."""
+JITTER = 0.2
+"""Those pauses are shorter by a random share up to this. Consoles that have started together would else always ask at the same moment."""
 VISIT_S = 60.0
 """The console has a visitor for this long after a request."""
 FRESH_WAIT_S = 1.0
@@ -69,10 +71,14 @@ class Sampled:
 
 
 class Watcher:
-    """Keeps the latest samples of brokers, topics and consumer groups, and their history. `mq` has the console's own user."""
+    """Keeps the latest samples of brokers, topics and consumer groups, and their history.
 
-    def __init__(self, mq: Client, wall_ms: Callable[[], int]) -> None:
+    `mq` has the console's own user. `uniform` draws a number between its arguments, for the jitter.
+    """
+
+    def __init__(self, mq: Client, wall_ms: Callable[[], int], uniform: Callable[[float, float], float] = max) -> None:
         self.mq = mq
+        self._uniform = uniform
         self._wall_ms = wall_ms
         self.picture = Picture()
         self.timeline = Timeline()
@@ -132,7 +138,7 @@ class Watcher:
         while True:
             await self._take("brokers", self._sample_brokers)
             self._brokers_tried.set()
-            await trio.sleep(BROKERS_S)
+            await trio.sleep(self._jittered(BROKERS_S))
 
     async def _follow_table(self, name: str, sample: Sample) -> None:
         """Sample a table for ever.
@@ -149,8 +155,11 @@ class Watcher:
             await trio.sleep(min(max(TABLES_S, (ended - began) * REST), PAUSE_MAX_S))
             if trio.current_time() > self._visited_until:
                 self._outdated.add(name)
-                with trio.move_on_at(ended + UNVISITED_S):
+                with trio.move_on_at(ended + self._jittered(UNVISITED_S[name])):
                     await self._visitor_came.wait()
+
+    def _jittered(self, pause_s: float) -> float:
+        return pause_s * self._uniform(1 - JITTER, 1)
 
     async def _take(self, name: str, sample: Sample) -> None:
         """Call `sample`, and record its outcome in `sampled[name]`."""

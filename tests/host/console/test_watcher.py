@@ -1,5 +1,6 @@
 """What the console remembers, in simulated time."""
 
+import random
 from contextlib import asynccontextmanager, nullcontext
 from unittest.mock import AsyncMock, patch
 
@@ -137,8 +138,8 @@ async def test_a_table_is_sampled_seldom_until_a_visitor_comes(autojump_clock, s
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher._follow_table, "groups", sample)
-        await trio.sleep(2.5 * UNVISITED_S)
-        assert ends == [0, UNVISITED_S, 2 * UNVISITED_S]
+        await trio.sleep(2.5 * UNVISITED_S["groups"])
+        assert ends == [0, UNVISITED_S["groups"], 2 * UNVISITED_S["groups"]]
         takes_s = sample_s
         came = trio.current_time()
         await watcher.visit()
@@ -150,6 +151,19 @@ async def test_a_table_is_sampled_seldom_until_a_visitor_comes(autojump_clock, s
             await trio.sleep(VISIT_S)
             assert len(ends) >= 3 + VISIT_S / TABLES_S
         nursery.cancel_scope.cancel()
+
+
+async def test_consoles_that_start_together_do_not_ask_together(autojump_clock):
+    times = []
+
+    async def sample():
+        times.append(trio.current_time())
+
+    with trio.move_on_after(UNVISITED_S["groups"]):
+        async with trio.open_nursery() as nursery:
+            for seed in range(3):
+                nursery.start_soon(Watcher(None, int, random.Random(seed).uniform)._follow_table, "groups", sample)
+    assert len(set(times) - {0}) == 3
 
 
 def test_a_series_keeps_only_its_newest_points():
