@@ -39,6 +39,8 @@ if sys.platform == "darwin":  # pragma: no cover
     FULL_SYNC = fcntl.F_FULLFSYNC
 AHEAD_S = 0.5
 """A load reads ahead for at most this long, because other reads and a stop wait for its thread."""
+AROUND_BYTES = 64 << 10
+"""A part is read ahead with the aligned block of this size around it. A disk takes about as long for that as for one page."""
 _WRITE = Work.WRITE  # each message needs it, and a member of an enum is slow to look up
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
@@ -225,6 +227,8 @@ class RealFile:
     def load_ahead(self, parts: Sequence[tuple[int, int]]) -> int:
         """Load those of the parts that are not in the page cache, for at most `AHEAD_S`. Runs in a thread, and returns how many it read.
 
+        The bytes around a part are loaded too. They hold the records of other queues, and a group that is behind soon reads those as well.
+
         It raises no error. A part that cannot be read gets a `load` of its own later.
         """
         from .page_cache import PageCache  # imported late: it needs ctypes
@@ -236,8 +240,9 @@ class RealFile:
                 if perf_counter() > until:
                     break
                 if not pages.holds(offset, size):
+                    start = offset - offset % AROUND_BYTES
                     with self._threads.meter.timing(Work.READ):
-                        calls.pread(self._fd, size, offset)
+                        calls.pread(self._fd, max(AROUND_BYTES, offset + size - start), start)
                     count += 1
         return count
 

@@ -22,7 +22,7 @@ from trmq.host import Buffer, WouldBlock
 from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.connection import Connection
 from trmq.remoting.direct import DirectReader
-from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
+from trmq.remoting.hub import BULK_BYTES, BULK_ROUND_S, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, failure
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
@@ -138,6 +138,7 @@ class ConnectionReader:
         deferred: list[Deferred] = []
         size = 0
         after_run = False
+        has_started_job = False
         if not self._spoke:
             first = commands[0]
             self._spoke = True
@@ -145,10 +146,15 @@ class ConnectionReader:
             if not conn.needs_user:
                 conn.keep_place()
         for number, command in enumerate(in_turn(commands), 1):
+            if size > BULK_BYTES or has_started_job:
+                must_pause = size > hub.limits.batch_bytes_max or hub.is_later_than(BULK_ROUND_S)
+            else:
+                must_pause = (after_run or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late)
             # The answers have grown too large, or this round has lasted too long. Write them, and let other connections go first.
-            if (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late):
+            if must_pause:
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
+                has_started_job = False
                 await hub.next_round()
             if after_run := type(command) is FrameRun:
                 taken = conn.take_run(conn, command)  # type: ignore[misc]  # it is set if there are runs
@@ -182,6 +188,7 @@ class ConnectionReader:
                 deferred.append(answer)
             elif isinstance(answer, Job):
                 self._start_job(answer, command)
+                has_started_job = True
             elif isinstance(answer, GeneratorType):
                 # The handler works in steps. The earlier requests are answered before its first step.
                 interruptions = conn.interruptions

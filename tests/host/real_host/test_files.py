@@ -110,19 +110,19 @@ def test_a_read_that_would_wait_for_the_disk_is_left_to_a_thread(disk: RealDisk,
 def test_a_load_fetches_and_counts_only_the_cold_parts_ahead(disk: RealDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     file = disk.open("segment", 100 << 20)
     file.write_at(30 << 20, b"warm")
-    offsets = []
+    reads = []
 
     def pread(fd: int, size: int, offset: int) -> bytes:
-        offsets.append(offset)
+        reads.append((offset, size))
         if offset == 90 << 20:
             raise OSError(errno.EIO, "Input/output error")
         return bytes(size)
 
     monkeypatch.setattr(os, "pread", pread)
     missing = NotInMemory(file, 0, 4)
-    missing.ahead = [(30 << 20, 4), (60 << 20, 4), (90 << 20, 4)]
+    missing.ahead = [(30 << 20, 4), ((60 << 20) + 5000, 100_000), ((90 << 20) + 5000, 4)]
     trio.run(disk.load, missing)
-    assert offsets == [0, 60 << 20, 90 << 20]
+    assert reads == [(0, 4), (60 << 20, 105_000), (90 << 20, real_file.AROUND_BYTES)]
     assert disk.meter.bulk_since(0) == 2
     assert not file._not_loaded
     file.close()

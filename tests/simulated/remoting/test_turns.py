@@ -20,6 +20,13 @@ from trmq.wire.command import Command, encode_request, encode_response
 MIB = 1 << 20
 
 
+class Rounds(trio.abc.Instrument):
+    number = 0
+
+    def before_io_wait(self, timeout: float) -> None:
+        self.number += 1
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "first", "drip"), [(100, 8, b""), (100, 8, b"x"), (4, 3 * MIB + MIB // 4, b"x")])
 async def test_frames_that_hardly_move_keep_no_large_one_waiting(autojump_clock: MockClock, count: int, first: int, drip: bytes) -> None:
@@ -103,12 +110,6 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
     """Here each takes 4 ms."""
     taken: Counter[int] = Counter()
 
-    class Rounds(trio.abc.Instrument):
-        number = 0
-
-        def before_io_wait(self, timeout: float) -> None:
-            self.number += 1
-
     def one_step(conn: Connection, command: Command) -> HandlerSteps:
         yield from ()
         taken[rounds.number] += 1
@@ -123,6 +124,29 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
         for client in clients:
             assert [answer.opaque for answer in await client.answers(5)] == list(range(5))
     assert max(taken.values()) <= 10
+
+
+@pytest.mark.parametrize(("kind", "most"), [("large answer", 3), ("job", 3), ("small answer", 16)])
+async def test_the_pulls_of_a_backlog_give_way_sooner_than_other_requests(monkeypatch, kind, most):
+    """Here each request takes a little under 1 ms."""
+    taken = Counter()
+
+    def pull(conn, command):
+        taken[rounds.number] += 1
+        answer = encode_response(command, 0, body=bytes(30_000 if kind == "large answer" else 10))
+
+        async def load():
+            return answer
+
+        return Job(load) if kind == "job" else answer
+
+    trio.lowlevel.add_instrument(rounds := Rounds())
+    monkeypatch.setattr(LoopDelay, "so_far", lambda self: taken[rounds.number] * 0.0009)
+    async with serving(Echo(code10=pull)) as bench:
+        client = await bench.dial()
+        await client.send(*map(request, range(50)))
+        assert sorted(answer.opaque for answer in await client.answers(50)) == list(range(50))
+    assert max(taken.values()) == most
 
 
 @pytest.mark.parametrize("size", [10, 30_000])
