@@ -74,12 +74,13 @@ class RealDisk:
 
         await self._threads.run_in_pool(load_all, self._threads.load_limiter)
         self.meter.note_bulk(pieces)  # only what has reached the disk, or a slow disk would pass for a busy one
-        async with self._resuming:
-            pass
+        if missing.ahead:
+            async with self._resuming:
+                pass
 
     @cached_property
     def _resuming(self) -> trio.Lock:
-        """Lets one reader go on in each round of the event loop. Loads often end together, and each reader then works for 1 to 2 ms."""
+        """Lets one reader of scattered records go on in each round. Such loads often end together, and each reader then takes 1 to 2 ms."""
         return trio.Lock()
 
     async def read_uncached(self, path: str, offset: int, size: int) -> bytes:

@@ -31,13 +31,11 @@ BEGUN_MAX = 8
 """Requests of one code that may be past their first step. Each may hold megabytes of its answer while it waits for the disk."""
 ROUND_S = 0.01
 """After a round of the event loop has lasted this long, the rest of a large batch of requests waits for the next round."""
-BULK_ROUND_S = 0.002
-"""The same limit for bulk reads, such as the pulls of a backlog. They would fill each round, and a replicated send needs about eight."""
 
 CHECK_EVERY = 16
 """The reader checks the round's duration after this many requests. One read may bring thousands of them."""
-BULK_BYTES = 32 * 1024
-"""A batch is a bulk read if its unsent answers exceed this many bytes, or if it has started a job. The reader then checks each time."""
+CHECK_BYTES = 32 * 1024
+"""When its unsent answers exceed this many bytes, the reader checks before each request, and goes on for only one step of `Pace`."""
 
 DECODED_AT_ONCE = 500
 """Requests that are decoded together. As objects they take ten times the memory."""
@@ -128,11 +126,7 @@ class Hub:
     @property
     def is_late(self) -> bool:
         """Whether a reader should wait for the next round: this one has lasted too long, and not too many readers wait already."""
-        return self.is_later_than(ROUND_S)
-
-    def is_later_than(self, round_s: float) -> bool:
-        """Like `is_late`, with `round_s` as the limit of the round."""
-        return self.delay is not None and self._unfinished < UNFINISHED_MAX and self.delay.so_far() > round_s
+        return self.delay is not None and self._unfinished < UNFINISHED_MAX and self.delay.so_far() > ROUND_S
 
     async def next_round(self) -> None:
         """Let a reader wait for the next round, with the rest of its read."""

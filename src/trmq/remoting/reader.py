@@ -22,9 +22,10 @@ from trmq.host import Buffer, WouldBlock
 from trmq.remoting.budget import LARGE_FRAME_BYTES, READ_BYTES
 from trmq.remoting.connection import Connection
 from trmq.remoting.direct import DirectReader
-from trmq.remoting.hub import BULK_BYTES, BULK_ROUND_S, CHECK_EVERY, SMALL_READ_BYTES, Hub
+from trmq.remoting.hub import CHECK_BYTES, CHECK_EVERY, SMALL_READ_BYTES, Hub
 from trmq.remoting.jobs import Jobs
 from trmq.remoting.service import Answer, Deferred, HandlerSteps, Job, Service, failure
+from trmq.runtime.pacing import Pace
 from trmq.wire.codes import FLAG_ONEWAY, FLAG_RESPONSE, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.frame import GRPC_PORT, FrameRun, begins_http2_server, in_turn
@@ -138,7 +139,8 @@ class ConnectionReader:
         deferred: list[Deferred] = []
         size = 0
         after_run = False
-        has_started_job = False
+        # Large answers and jobs are the signs of a backlog. Its pulls would fill each round, and a replicated send needs eight rounds.
+        backlog_pace: Pace | None = None
         if not self._spoke:
             first = commands[0]
             self._spoke = True
@@ -146,15 +148,15 @@ class ConnectionReader:
             if not conn.needs_user:
                 conn.keep_place()
         for number, command in enumerate(in_turn(commands), 1):
-            if size > BULK_BYTES or has_started_job:
-                must_pause = size > hub.limits.batch_bytes_max or hub.is_later_than(BULK_ROUND_S)
-            else:
-                must_pause = (after_run or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late)
-            # The answers have grown too large, or this round has lasted too long. Write them, and let other connections go first.
-            if must_pause:
+            if size > CHECK_BYTES:
+                backlog_pace = backlog_pace or Pace()
+            # The answers have grown too large, or have taken too long. Write them, and let other connections go first.
+            if (backlog_pace is not None and backlog_pace.due()) or (
+                (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late)
+            ):
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
-                has_started_job = False
+                backlog_pace = None
                 await hub.next_round()
             if after_run := type(command) is FrameRun:
                 taken = conn.take_run(conn, command)  # type: ignore[misc]  # it is set if there are runs
@@ -188,7 +190,7 @@ class ConnectionReader:
                 deferred.append(answer)
             elif isinstance(answer, Job):
                 self._start_job(answer, command)
-                has_started_job = True
+                backlog_pace = backlog_pace or Pace()
             elif isinstance(answer, GeneratorType):
                 # The handler works in steps. The earlier requests are answered before its first step.
                 interruptions = conn.interruptions

@@ -10,6 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from simulated.remoting.helpers import Echo, hub_of, request, serving
 from support.defects import known_defect
+from support.patching import costly_items
 from trmq.host import WouldBlock
 from trmq.remoting import Answer, Budget, Connection, HandlerSteps, Job, Limits
 from trmq.remoting.delay_histogram import LoopDelay
@@ -126,9 +127,8 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
     assert max(taken.values()) <= 10
 
 
-@pytest.mark.parametrize(("kind", "most"), [("large answer", 3), ("job", 3), ("small answer", 16)])
+@pytest.mark.parametrize(("kind", "most"), [("large answer", 3), ("job", 2), ("small answer", 50)])
 async def test_the_pulls_of_a_backlog_give_way_sooner_than_other_requests(monkeypatch, kind, most):
-    """Here each request takes a little under 1 ms."""
     taken = Counter()
 
     def pull(conn, command):
@@ -141,7 +141,7 @@ async def test_the_pulls_of_a_backlog_give_way_sooner_than_other_requests(monkey
         return Job(load) if kind == "job" else answer
 
     trio.lowlevel.add_instrument(rounds := Rounds())
-    monkeypatch.setattr(LoopDelay, "so_far", lambda self: taken[rounds.number] * 0.0009)
+    costly_items(monkeypatch, per_step=2)
     async with serving(Echo(code10=pull)) as bench:
         client = await bench.dial()
         await client.send(*map(request, range(50)))
