@@ -88,6 +88,10 @@ class StoreTimers:
 
     def write_back(self) -> None:
         try:
+            if not self.write_backs.begin():
+                at_once(self.store.durability.save_checksums_and_marks())
+                self.begin_waits()
+                return
             at_once(self.store.durability.checkpoint())
         except DiskFailed:
             self.on_failure()

@@ -436,7 +436,7 @@ def crashes_are_known(history: History) -> Witnesses:
     "A store with a quick disk writes its indexes back after a set amount of log, and after a set time at the latest. So a start after a"
     " crash reads less than that amount again, and nothing if the store was idle for that time. Apache's checkpoint then has the store"
     " time of the last record. Exceptions: after a truncation, the first write-back may wait for the time. After a write-back that"
-    " took over 25 ms, the time is longer, by default up to a minute.",
+    " took over 25 ms, the time is longer, in proportion to that duration.",
     source="ref:store#5",
     kind="eventually",
     mutants=("the_write_back_ignores_the_amount",),

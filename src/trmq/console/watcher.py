@@ -46,7 +46,7 @@ TABLES_S = 5.0
 UNVISITED_S = {"groups": 30.0, "topics": 300.0}
 """The longest pause between two samples of each table while the console has no visitor. Only the groups have a history."""
 JITTER = 0.2
-"""Those pauses are shorter by a random share up to this. Consoles that have started together would else always ask at the same moment."""
+"""Those pauses are shorter by a random share up to this. Consoles that have started together would otherwise ask at the same moment."""
 VISIT_S = 60.0
 """The console has a visitor for this long after a request."""
 FRESH_WAIT_S = 1.0
@@ -73,7 +73,7 @@ class Sampled:
 class Watcher:
     """Keeps the latest samples of brokers, topics and consumer groups, and their history.
 
-    `mq` has the console's own user. `uniform` draws a number between its arguments, for the jitter.
+    `mq` has the console's own user. `uniform` draws a number between its arguments, for the jitter. The default gives none.
     """
 
     def __init__(self, mq: Client, wall_ms: Callable[[], int], uniform: Callable[[float, float], float] = max) -> None:

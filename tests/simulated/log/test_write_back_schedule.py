@@ -49,3 +49,16 @@ async def test_enough_log_starts_a_write_back_that_was_put_off(autojump_clock):
         end = await send(service, bytes(CONFIG.write_back_bytes))
         await trio.sleep(INTERVAL_S / 2)
         assert service.durability.indexed == end
+
+
+async def test_a_shortage_of_descriptors_only_delays_the_sync_of_the_checksums(autojump_clock):
+    machine = Machine()
+    async with serving(machine, CONFIG) as service:
+        first = await after_a_slow_write_back(machine, service)
+        end = await send(service, b"second")
+        machine.disk.handles = 0
+        await trio.sleep(INTERVAL_S + 1)
+        assert service.durable_flushed == first
+        machine.disk.handles = None
+        await trio.sleep(INTERVAL_S)
+        assert (service.durability.indexed, service.durable_flushed) == (first, end)

@@ -190,8 +190,8 @@ class Durability:
         """Make durable what a start cannot derive from the log, and leave the indexes. Raises `DiskFailed`."""
         async with self._writing_back:
             self.raise_if_failed()
-            await self._sync_checksums()
-            with suppress(DiskFull):  # the next call tries again
+            with suppress(DiskFull):  # no space, or no free descriptor: the next call tries again
+                await self._sync_checksums()
                 await self.marks.save()
 
     async def _sync_checksums(self) -> None:

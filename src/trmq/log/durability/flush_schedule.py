@@ -19,7 +19,7 @@ WRITE_BACK_REST = 10
 """After a write-back, pause for this many times its duration."""
 TIMED_WRITE_BACK_REST = 200
 """While little log is added, pause for this many times its duration, but for at most `TIMED_REST_MAX_S`."""
-TIMED_REST_MAX_S = 60.0
+TIMED_REST_MAX_S = 30.0
 
 
 class FlushSchedule:
@@ -62,8 +62,8 @@ class WriteBackSchedule:
     would have to parse more than `write_back_bytes_max`. Its share is smaller still while a restart has less than `write_back_bytes` to
     parse: the keys of 1 MB of log can change 10 MB of the hash table, and the syncs of those delay the flushes of the log.
 
-    After a power cut, only the checksums and the flush mark can show damage. So they are synced in each interval, also if the write-back is
-    put off.
+    A start can build the indexes again, but not the checksums or the flush mark. So these are synced in each interval, also if the
+    write-back is put off.
     """
 
     def __init__(self, durability: Durability, clock: Callable[[], float]) -> None:
