@@ -122,7 +122,7 @@ class KeptLink:
                 receiver = Receiver(self._wanted_of_client, self._from_client, self._flush)
                 if first:
                     self._from_client(first)
-                nursery.start_soon(self._hear_client, receiver, nursery.cancel_scope)
+                nursery.start_soon(self._hear_client, receiver)
                 nursery.start_soon(self._work)
                 nursery.start_soon(self._wind_down)
                 cause = STOPPING
@@ -136,18 +136,16 @@ class KeptLink:
             self._rooms.heartbeats.used -= self._heartbeat_bytes
         return self._problem
 
-    async def _hear_client(self, receiver: Receiver, link: trio.CancelScope) -> None:
-        """Run the client's channel. When its connection breaks, cancel `link`, unless the client had closed it in order.
+    async def _hear_client(self, receiver: Receiver) -> None:
+        """Run the client's channel. When its connection breaks, go on as if the client had closed it in order.
 
-        A consumer sends its one-way commits and closes. If an answer reaches it after that, a reset follows the end of its stream.
+        A consumer sends its one-way commits and closes. If it has not read all answers, its system resets the connection.
         `_wind_down` must still pass the commits on. Later answers are dropped, so that the broker's connection is read to its end.
         """
         await self._client.run(receiver)
-        if self._session.client_has_left:
-            self._client = BrokenChannel()
-            self._flush()
-        else:
-            link.cancel()
+        self._client = BrokenChannel()
+        self._from_client(b"")
+        self._flush()
 
     def drain(self) -> None:
         """End the link when its open requests are answered."""

@@ -16,6 +16,7 @@ from simulated.tls.peers import is_closed
 from support.defects import known_defect
 from trmq.broker.features.dedup.origins import Origins
 from trmq.errors import ConfigError
+from trmq.host import Receiver
 from trmq.relay.channel import StreamChannel
 from trmq.relay.kept_link import GREETING_S
 from trmq.relay.room import READ_BYTES
@@ -165,14 +166,19 @@ async def test_a_consumer_that_its_broker_has_expelled_returns_only_when_it_spea
         assert "g" in broker.clients.consumers
 
 
-@pytest.mark.parametrize("is_reset", [False, True])
-async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_broker(autojump_clock, monkeypatch, is_reset):
+@pytest.mark.parametrize("end", ["close", "close and reset", "reset"])
+async def test_an_old_one_way_send_of_a_client_that_has_left_reaches_a_late_broker(autojump_clock, monkeypatch, end):
     async def read_until_reset(channel, receiver, running, read=StreamChannel._read):
         """An answer to a client that has closed causes a reset, and a real socket's channel notices that."""
-        await read(channel, receiver, running)
+
+        def received(data):
+            if data or end != "reset":
+                receiver.received(data)
+
+        await read(channel, Receiver(receiver.wanted, received, receiver.sent), running)
         running.cancel()
 
-    if is_reset:
+    if end != "close":
         monkeypatch.setattr(StreamChannel, "_read", read_until_reset)
     async with cluster("a") as lab:
         await lab.start_proxy()
