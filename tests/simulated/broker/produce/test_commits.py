@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import nullcontext
+from itertools import count
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -61,6 +62,19 @@ async def test_what_many_store_in_one_round_is_one_write(autojump_clock: object)
             assert await all_send(lab, clients, "x") == [0] * 20
         assert len(writes) < 100, "twenty producers at a time"
         assert lab.broker.store.open_queue("T", 0).index.max_offset == 201
+
+
+async def test_each_batch_of_a_shared_write_reads_the_clock(autojump_clock):
+    """The process may be paused between two reads. The second send must not get a store time from before it was sent."""
+    async with running() as lab:
+        clients = [await lab.client(f"c{number}") for number in range(20)]
+        for _ in range(10):  # the broker learns that writes are worth sharing
+            await all_send(lab, clients, "x")
+        lab.broker.store.now_ms = count(lab.broker.store.now_ms() + 1).__next__
+        writes = count_writes(lab)
+        await all_send(lab, clients, "x")
+        answer = await clients[0].pull("T", offset=200)
+        assert len(writes) < len({message.store_ms for message in decode_records(answer.body)}) == 20
 
 
 async def send_in_a_row(clients: list[Client], pause_s: float) -> list[int]:

@@ -101,8 +101,7 @@ class WriteBatcher:
         if self._sleep is not None and self._may_wait_for_flush(answers):
             if not self._gathered:
                 self._sleep.deadline = batch.began + FLUSH_WAIT_S
-            self._gathered.append(batch)
-            self._service.store.forget_group_time()
+            self._gather(batch)
             return ()
         if self._at_once and not self._gathered and self._blocked is None and not self._answering:
             self._at_once -= 1
@@ -117,9 +116,14 @@ class WriteBatcher:
             else:
                 return self._committed(batch)
         else:
-            self._gathered.append(batch)
+            self._gather(batch)
         self._wake()
         return ()
+
+    def _gather(self, batch: PendingBatch) -> None:
+        """Leave the batch for the next group. The next batch may be sent only after now, so it gets its own store time."""
+        self._gathered.append(batch)
+        self._service.store.forget_group_time()
 
     def _may_wait_for_flush(self, answers: list[Stored]) -> bool:
         """Whether a flush is running, the next group is small, and nobody needs it before the next flush."""
