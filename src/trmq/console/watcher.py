@@ -73,7 +73,7 @@ class Sampled:
 class Watcher:
     """Keeps the latest samples of brokers, topics and consumer groups, and their history.
 
-    `mq` has the console's own user. `uniform` draws a number between its arguments, for the jitter. The default gives none.
+    `mq` has the console's own user. `uniform` draws a number between its arguments, for the jitter. By default there is none.
     """
 
     def __init__(self, mq: Client, wall_ms: Callable[[], int], uniform: Callable[[float, float], float] = max) -> None:

@@ -2,7 +2,7 @@
 
     flusher       waits for bytes above `flushed`, then flushes one group. ASYNC_FLUSH lets the group grow for `flush_interval_s`
     dispatcher    dispatches a large backlog, a part in each step of the event loop
-    index keeper  writes queues and key index back every 64 MiB, or after 5 to 35 s, then moves the checkpoint
+    index keeper  writes queues and key index back every 64 MiB, or usually after 5 to 35 s, then moves the checkpoint
     cleaner       applies retention by age and disk usage
 
 **The store stays open when the broker changes its role.** No step writes all queues back.

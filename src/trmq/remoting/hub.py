@@ -35,7 +35,7 @@ ROUND_S = 0.01
 CHECK_EVERY = 16
 """The reader checks the round's duration after this many requests. One read may bring thousands of them."""
 CHECK_BYTES = 32 * 1024
-"""When its unsent answers exceed this many bytes, the reader checks before each request, and goes on for only one step of `Pace`."""
+"""Once a reader has more bytes of unsent answers, it checks before each request, and lets other active connections go first after 1 ms."""
 
 DECODED_AT_ONCE = 500
 """Requests that are decoded together. As objects they take ten times the memory."""
@@ -62,6 +62,8 @@ class Hub:
         self.connections: dict[Connection, None] = {}  # an ordered set
         self.delay: LoopDelay | None = None
         """Measures the current round. Only servers have it."""
+        self.batch_count = 0
+        """The batches of requests that the readers have begun. It tells a reader whether other connections are active."""
         self.refusals = Refusals()
         self.invalid_frames: deque[tuple[Address, str]] = deque(maxlen=16)
         """The peer and the reason of the latest invalid frames that were logged. A repetition is logged only at the debug level."""
@@ -127,6 +129,11 @@ class Hub:
     def is_late(self) -> bool:
         """Whether a reader should wait for the next round: this one has lasted too long, and not too many readers wait already."""
         return self.delay is not None and self._unfinished < UNFINISHED_MAX and self.delay.so_far() > ROUND_S
+
+    @property
+    def has_room_to_wait(self) -> bool:
+        """Whether one more reader may wait for the next round."""
+        return self._unfinished < UNFINISHED_MAX
 
     async def next_round(self) -> None:
         """Let a reader wait for the next round, with the rest of its read."""

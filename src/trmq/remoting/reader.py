@@ -43,12 +43,13 @@ class ConnectionReader:
     The connection does not point back to its reader, so both are freed at their end without the garbage collector.
     """
 
-    __slots__ = ("_conn", "_hub", "_service", "_spoke")
+    __slots__ = ("_conn", "_hub", "_last_batch", "_service", "_spoke")
 
     def __init__(self, hub: Hub, conn: Connection, service: Service) -> None:
         self._hub = hub
         self._conn = conn
         self._service = service
+        self._last_batch = 0  # `Hub.batch_count` at the start of this reader's latest batch
         self._spoke = False  # the peer has sent a whole request
 
     async def run(self) -> None:
@@ -139,8 +140,10 @@ class ConnectionReader:
         deferred: list[Deferred] = []
         size = 0
         after_run = False
-        # Large answers and jobs are the signs of a backlog. Its pulls would fill each round, and a replicated send needs eight rounds.
+        # Large answers and jobs show that the peer reads a backlog. From then on, this times the batch.
         backlog_pace: Pace | None = None
+        others_were_active = hub.batch_count != self._last_batch
+        self._last_batch = hub.batch_count = hub.batch_count + 1
         if not self._spoke:
             first = commands[0]
             self._spoke = True
@@ -148,12 +151,13 @@ class ConnectionReader:
             if not conn.needs_user:
                 conn.keep_place()
         for number, command in enumerate(in_turn(commands), 1):
-            if size > CHECK_BYTES:
+            if size > CHECK_BYTES or backlog_pace is not None:
                 backlog_pace = backlog_pace or Pace()
+                must_pause = size > hub.limits.batch_bytes_max or self._must_give_way(backlog_pace, others_were_active)
+            else:
+                must_pause = (after_run or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late)
             # The answers have grown too large, or have taken too long. Write them, and let other connections go first.
-            if (backlog_pace is not None and backlog_pace.due()) or (
-                (after_run or size > CHECK_BYTES or not number % CHECK_EVERY) and (size > hub.limits.batch_bytes_max or hub.is_late)
-            ):
+            if must_pause:
                 ready, deferred = await self._deliver(ready, deferred)
                 size = 0
                 backlog_pace = None
@@ -207,6 +211,16 @@ class ConnectionReader:
             ready.extend(self._service.finish(conn, deferred))
         if ready or deferred:
             await conn.write_answers(ready)
+
+    def _must_give_way(self, pace: Pace, others_were_active: bool) -> bool:
+        """Whether the pulls of a backlog should wait for the next round.
+
+        They would fill each round, and the send of another client needs about eight rounds if it waits for a flush and for slaves.
+        A reader that is alone goes on, because each pause costs it a write and a round.
+        """
+        hub = self._hub
+        is_alone = not others_were_active and hub.batch_count == self._last_batch
+        return hub.is_late or (not is_alone and hub.has_room_to_wait and pace.due())
 
     async def _deliver(self, ready: list[Buffer], deferred: list[Deferred]) -> tuple[list[Buffer], list[Deferred]]:
         """Finish the batch and write its answers. Returns empty lists for the next batch."""

@@ -127,8 +127,10 @@ async def test_first_steps_of_many_connections_do_not_add_up_in_one_round(monkey
     assert max(taken.values()) <= 10
 
 
-@pytest.mark.parametrize(("kind", "most"), [("large answer", 3), ("job", 2), ("small answer", 50)])
-async def test_the_pulls_of_a_backlog_give_way_sooner_than_other_requests(monkeypatch, kind, most):
+@pytest.mark.parametrize(
+    ("kind", "is_alone", "most"), [("large answer", False, 3), ("job", False, 2), ("small answer", False, 20), ("large answer", True, 20)]
+)
+async def test_the_pulls_of_a_backlog_give_way_sooner_than_other_requests(monkeypatch, kind, is_alone, most):
     taken = Counter()
 
     def pull(conn, command):
@@ -144,8 +146,11 @@ async def test_the_pulls_of_a_backlog_give_way_sooner_than_other_requests(monkey
     costly_items(monkeypatch, per_step=2)
     async with serving(Echo(code10=pull)) as bench:
         client = await bench.dial()
-        await client.send(*map(request, range(50)))
-        assert sorted(answer.opaque for answer in await client.answers(50)) == list(range(50))
+        earlier = client if is_alone else await bench.dial()
+        await earlier.send(request(0, code=11))
+        await earlier.answers(1)
+        await client.send(*map(request, range(20)))
+        assert sorted(answer.opaque for answer in await client.answers(20)) == list(range(20))
     assert max(taken.values()) == most
 
 
