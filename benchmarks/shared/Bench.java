@@ -284,6 +284,11 @@ public class Bench {
             PIDS.put(kv[0], List.of(kv[1].split("\\+")));
         }
         PIDS.put("client", List.of(String.valueOf(ProcessHandle.current().pid())));
+        // The clients' threads would keep the JVM alive after a failure, and the benchmark would wait for ever.
+        Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+            error.printStackTrace();
+            System.exit(1);
+        });
         chooseMessages();
         resting = inTurns();
         String scen = s("scenario", "sync");
