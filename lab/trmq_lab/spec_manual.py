@@ -22,21 +22,40 @@ QUOTED = re.compile(r"(?s)<!-- (P-\S+) -->\n.*?<!-- end -->")
 """Where the README shows a clause and its check."""
 HEAD = """# What trmq promises
 
-New here? Begin with [ten promises](../../specs/README.md), each with its check and a history that breaks it.
+This specification states each promise of trmq as a *clause*: a numbered statement, with a Python function that checks the statement
+against a *history*. A history is the list of events of one test run, such as sends, answers and crashes.
 
-Each subject below has a page. It explains the subject, lists what is *not* promised, and gives its clauses. A clause is a statement with a
-function that checks it against a history (the events of a run). There are three kinds:
+If you are new here, begin with [ten promises](../../specs/README.md). That page shows ten clauses, each with its check and with a history
+that violates it. [The glossary](glossary.md) explains the terms.
 
-- *must*: the statement holds in every history.
-- *eventually*: it holds within the time that it names.
-- *may*: it can happen and is allowed. A kept history shows it.
+Each subject below has its own page. The page explains the subject, lists what is *not* promised, and gives the subject's clauses. It also
+names the subject's *models*: small, simplified implementations that the checks use to compute what should have happened.
 
-Below a clause stand its exemptions, the tests that check it, and the seeded bugs (deliberate defects) that it catches. A clause that is
-*seen by clients* needs only requests and answers, so it can check any cluster. The other clauses also need to observe disks and links.
+There are three kinds of clause:
 
-On the command line, use `trmq spec list` and `trmq spec show P-ACK-8`.
-The sources are in [the pages on Apache](../internals/apache/README.md).
-`python -m trmq_lab.spec_manual` generates these pages from [`specs/`](../../specs), and a test fails when they are out of date.
+- *must*: the statement is true in every history.
+- *eventually*: the statement becomes true within the time limit that the clause gives.
+- *may*: the statement describes something that can happen and is allowed. The repository contains a saved history in which it happens.
+
+If a clause has *exemptions*, they are listed below its statement. An exemption is a case in which the promise does not apply. The table
+below each clause has these rows, among others:
+
+| Row | Meaning |
+| --- | --- |
+| Kind | The kind of the clause. *Seen by clients* means that the check needs only requests and answers, so it can check any cluster. The \
+checks of the other clauses must also observe the disks and the network connections. |
+| Where | The deployments to which the clause applies: `single` (one master), `masters` (several masters without slaves), `async-pair` or \
+`sync-pair` (a master and a slave, with asynchronous or synchronous replication), `controller` (controller mode), `vote` (Raft mode). |
+| Faults | The kinds of fault that matter for the clause. "any or none" means that the clause is not about a particular kind of fault. |
+| Apache RocketMQ 5.4.0 | "holds" if Apache RocketMQ keeps the same promise. Otherwise the row says how Apache RocketMQ differs, or that \
+its behaviour was not compared. |
+| Seeded bugs it catches | Defects that the tests put into trmq on purpose, to show that the clause's check detects them. |
+| Tests | The tests that run the clause's check. |
+
+To read the clauses on the command line, use `trmq spec list`, or for example `trmq spec show P-ACK-8`.
+[The pages on Apache RocketMQ](../internals/apache/README.md) contain the sources that the clauses cite.
+`python -m trmq_lab.spec_manual` generates this page and the subjects' pages from [`specs/`](../../specs). A test fails when these pages are
+out of date.
 
 ## All clauses
 """

@@ -1,44 +1,48 @@
 """# The history checker: one pass, ten rules
 
-These rules say what a client may conclude from its own sends and reads, however the brokers work inside. Messages have unique ids, so
-lookups are enough: the checker reads a history once and does not search for a linearization.
+The history checker reads a *history* (the list of events of one run) and checks it against ten rules. These rules say what a client may
+conclude from its own sends and reads, however the brokers work inside. Each message has a unique id, so the checker only needs to look ids
+up. It reads a history once, and does not search for a possible order of concurrent operations (a linearization).
 
 | Rule | Statement | Clause |
 | --- | --- | --- |
-| H1 | No promised message is lost. | P-LOSS-1 |
-| H2 | The position in an answer holds that message. | P-HIS-2 |
-| H3 | Every stored or delivered message was sent, and did not fail definitely. | P-HIS-3 |
-| H4 | There are no more copies than attempts, and no attempt follows a success. | P-DUP-1 |
-| H5 | A message that was read at an offset stays there. | P-HIS-5 |
-| H6 | The offsets of a queue have no gaps, and a group skips none. | P-HIS-6 |
-| H7 | A message sent after the answer to another is stored and delivered after it. | P-HIS-7 |
-| H8 | Every group gets every message, and gets it again only for a reason. | P-HIS-8 |
-| H9 | Only one master answers for a group. | P-HIS-9 |
-| H10 | The replicas are equal. | P-HA-1 |
+| H1 | No message is lost that the broker has promised to keep. | P-LOSS-1 |
+| H2 | A message is at the queue and offset that the answer to its send reported. | P-HIS-2 |
+| H3 | Every stored or delivered message was sent, and its send did not fail definitely. | P-HIS-3 |
+| H4 | A message is not stored more often than it was sent, and it is not sent again after a successful attempt. | P-DUP-1 |
+| H5 | A message that was read at a queue offset stays at that offset. | P-HIS-5 |
+| H6 | The offsets of a queue have no gaps, and a consumer group skips no offset. | P-HIS-6 |
+| H7 | If message B is sent to a queue after the answer to message A, then B is stored and delivered after A. | P-HIS-7 |
+| H8 | Every consumer group receives every message, and receives it again only for a reason such as a rebalance. | P-HIS-8 |
+| H9 | Only one master answers sends for a broker group. | P-HIS-9 |
+| H10 | The commit logs of a master and its slaves are equal. | P-HA-1 |
 
-The mode and the faults decide whether a message may be lost (ref:articles#reliability). H1, H2, H5 and H7 therefore apply the rules of the
-page `loss` to the promised copies and the faults that really happened; a test cannot override that. FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT
-and SLAVE_NOT_AVAILABLE are successes without a promise. A lost answer can cause a second copy (ref:articles#sending), and H4 allows only
-this kind. The other rules require at-least-once delivery, in order within a queue
-(ref:ha-semantics#P-LOG-3, #P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
+Whether a message may be lost depends on the flush and replication mode, and on the faults (ref:articles#reliability). So H1, H2, H5 and H7
+use the rules of the page `loss`: they compare the copies that each SEND_OK promised with the faults that really happened. A test cannot
+override that result. The answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE count as successful sends, but do not
+promise that the message survives. If the answer to a send is lost, the producer's retry can store a second copy (ref:articles#sending). H4
+allows only this kind of duplicate. The other rules require at-least-once delivery, in order within a queue (ref:ha-semantics#P-LOG-3,
+#P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
 
-Order means the order of offsets, with one exception. If a member of a concurrent group fails with a message and no broker accepts the
-send-back, the member retries only that message after 5 s (P-RTY-2). No source says that later messages come again too, or that they wait.
+In these rules, "in order" means in the order of the queue offsets, with one exception. A concurrent (not orderly) consumer that fails to
+process a message sends it back to the broker for a later retry. If no broker accepts this *send-back*, the consumer itself retries only
+that message after 5 s (P-RTY-2). No source says that the later messages of the queue are then delivered again too, or that they wait for
+this retry.
 
-An id that was never sent is a phantom, not a duplicate. The checker compares orders position by position, so it also finds duplicates in
-the wrong order. It uses the brokers' events if the history has them (`SendAnswered`, `LogSnapshot`, `FinalRead`). Otherwise it uses the
-client's events (`SendAttempted`, `AnswerReceived`, `SendFinished`, `MessageDelivered`, `QueueRead`) and the faults that the client caused
-(`BrokerStarted`, `NodeStopped`, `NodePaused`).
+If the checker finds a message id that was never sent, it reports a *phantom* message, not a duplicate. The checker compares orders position
+by position, so it also finds duplicates that arrive in the wrong order. The checker uses the brokers' events if the history contains them
+(`SendAnswered`, `LogSnapshot`, `FinalRead`). Otherwise it uses the client's events (`SendAttempted`, `AnswerReceived`, `SendFinished`,
+`MessageDelivered`, `QueueRead`) and the faults that the testing client itself caused (`BrokerStarted`, `NodeStopped`, `NodePaused`).
 
 **Not promised**:
 
-- An order between queues.
-- That a message without SEND_OK is stored, or that it is not.
-- That a group gets a message only once across a fault or a rebalance.
-- Anything about consumers that filter.
-- That a queue offset is not reused after all promised copies of its message were lost, or that a group which got the old message also gets
-  the new one.
-- Delivery of records that were corrupted on disk.
+- Any order between the messages of different queues.
+- Whether a message that did not get SEND_OK is stored. It may be stored or not.
+- That a consumer group receives a message only once if there is a fault or a rebalance.
+- Anything about consumers that use a message filter.
+- That a queue offset stays unused after all promised copies of its message were lost. A new message may get that offset, and a consumer
+  group that had received the lost message may never receive the new one.
+- That records which were corrupted on disk are delivered.
 """
 
 from __future__ import annotations
@@ -74,50 +78,54 @@ def rule(name: str) -> Check:
 
 clause(
     "P-HIS-2",
-    "The queue and offset that SEND_OK named hold that message, and no other answer named the same position. Exception: later faults may "
-    "have destroyed the master's copy (P-LOSS-1).",
+    "A message is in the queue and at the offset that its SEND_OK reported, and no answer to another message reported the same position. "
+    "Exception: later faults may have destroyed the master's copy of the message (P-LOSS-1).",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))
 clause(
     "P-HIS-3",
-    "Every stored or delivered message was sent before, and its producer did not get a definite failure. Exception: an unknown id in a "
-    "broker group whose log was corrupted on disk.",
+    "Every stored or delivered message was sent before, and its producer did not get a definite failure (an error which means that the "
+    "message was not stored). Exception: a message id that nobody has sent may appear in a broker group whose commit log was corrupted on "
+    "disk.",
     source="ref:ha-semantics#P-SEND-1, #D",
     mutants=("slave_renames",),
 )(rule("H3"))
 clause(
     "P-HIS-5",
-    "A message that was read at an offset stays there, unless later faults may have destroyed it, or corruption has altered its id.",
+    "A message that was read at a queue offset stays at that offset, unless later faults may have destroyed the message, or corruption on "
+    "disk has altered its id.",
     source="ref:ha-semantics#P-LOG-3",
     mutants=("slave_renames",),
 )(rule("H5"))
 clause(
     "P-HIS-6",
-    "The offsets of a queue have no gaps in any log, and a consumer group skips none. Consumers may skip records in a broker group whose "
-    "log was corrupted on disk.",
+    "The offsets of a queue have no gaps in any broker's commit log, and a consumer group skips no offset. However, consumers may skip "
+    "records in a broker group whose commit log was corrupted on disk.",
     source="ref:ha-semantics#P-LOG-4, #P-ALO-2",
     mutants=("switch_skips",),
 )(rule("H6"))
 clause(
     "P-HIS-7",
-    "A message sent to a queue after the answer to another message is stored and delivered after that one. Exception: a member may retry "
-    "a failed message out of order. An offset may be used again if faults may have destroyed its message.",
+    "If message B is sent to a queue after the send of message A to that queue was answered, then B is stored and delivered after A. "
+    "Exception: a consumer may retry a message that it has failed to process, out of order. A queue offset may be used again if faults "
+    "may have destroyed the message at that offset.",
     source="ref:ha-semantics#P-ORD-1, #P-ORD-3, #P-RTY-2",
     mutants=("given_in_reverse",),
 )(rule("H7"))
 clause(
     "P-HIS-8",
-    "A group eventually gets every stored message, unless the log was corrupted or the group got a lost message at that offset. It gets a "
-    "committed message again only after a rebalance or a fault of that broker group since the commit, or if a broker gave the member an "
-    "older offset.",
+    "A consumer group eventually receives every stored message, unless the commit log was corrupted, or the group had received another "
+    "message at the same offset, which was then lost. After the group has committed a message, it receives that message again only in "
+    "three cases: there was a rebalance since the commit, the message's broker group had a fault since the commit, or a broker told the "
+    "consumer to continue at an older offset.",
     source="ref:ha-semantics#P-ALO-1, #P-DUP-1",
     mutants=("switch_skips",),
     kind="eventually",
 )(rule("H8"))
 clause(
     "P-HIS-9",
-    "Only the latest master of a group answers SEND_OK, and only while it is up.",
+    "Only the latest master of a broker group answers sends with SEND_OK, and only while that master is running.",
     source="ref:ha-semantics#P-SLV-3, #P-FENCE-2",
     mutants=("slave_accepts_writes",),
 )(rule("H9"))

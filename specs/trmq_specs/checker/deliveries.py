@@ -43,7 +43,7 @@ class Deliveries:
         queue = self.cluster.queues[event.group, event.queue]
         offset = event.queue_offset
         who = event.consumer_group
-        self.reads.check_sent(event.id, event.group, "delivered to {} from {} offset {}", event.consumer, queue, offset)
+        self.reads.check_sent(event.id, event.group, "delivered to consumer {} from queue {} at offset {}", event.consumer, queue, offset)
         self.had.setdefault(who, set()).add(event.id)
         self.reads.check_stable(queue, offset, event.id, self.pulled_before(event))
         line = queue.lines.get(who)
@@ -52,7 +52,7 @@ class Deliveries:
         self.witnesses["H6"] += 1
         self.witnesses["H7"] += 1
         if offset > line.next and queue.group not in self.cluster.corrupted_groups:  # damaged records are skipped
-            self.report.add("H6", f"group {who} received {queue} offset {offset} and skipped {line.next}")
+            self.report.add("H6", f"consumer group {who} received offset {offset} of queue {queue}, but skipped offset {line.next}")
         # A retry that comes from no retry topic is the member's own: in an orderly group, or after a failed send-back (P-RTY-2). In the
         # second case it may come out of order.
         alone = event.times > 0 and not queue.name[0].startswith(SYSTEM_TOPICS)
@@ -76,13 +76,13 @@ class Deliveries:
         who = event.consumer_group
         happened = self.reasons_for(who, queue.group) > line.reasons
         if not line.may_return(event.consumer, offset, happened=happened):
-            said = f"after {line.latest(event.consumer)}, and before that up to {line.next - 1}"
-            self.report.add("H7", f"group {who} received {queue} offset {offset} {said}")
+            said = f"its previous offset was {line.latest(event.consumer)}, and its highest offset so far was {line.next - 1}"
+            self.report.add("H7", f"consumer group {who} received offset {offset} of queue {queue} out of order: {said}")
         self.witnesses["H8"] += 1
         # There is no violation if a broker has told this member to start at or below this offset.
         if offset < line.committed and not happened and offset < queue.told.get((who, event.consumer), offset + 1):
-            said = f"though it had committed {line.committed} and there was no fault or rebalance"
-            self.report.add("H8", f"group {who} received {queue} offset {offset} again, {said}")
+            said = f"although it had committed offset {line.committed}, and there was no fault or rebalance since then"
+            self.report.add("H8", f"consumer group {who} received offset {offset} of queue {queue} again, {said}")
 
     def reasons_for(self, who: str, group: str) -> int:
         """Counts the rebalances and faults that can cause a redelivery."""

@@ -40,9 +40,9 @@ class FinalCheck:
         if self.reads.found_at_end is not None:
             copies = Counter(self.reads.found_at_end.ids)
         for id, count in copies.items():
-            self.reads.check_copies(id, count, "all logs together")
+            self.reads.check_copies(id, count, "all commit logs together")
         for id in sorted(self.sends.failed & self.reads.shown):
-            self.report.add("H3", f"{id} is stored, though its producer got a definite failure")
+            self.report.add("H3", f"message {id} is stored, although its producer got an error which means that it was not stored")
         # Without any read at the end, every message would seem lost.
         if read or self.reads.found_at_end is not None:
             self._nothing_is_lost(copies)
@@ -69,7 +69,7 @@ class FinalCheck:
         if named is not None:
             self.witnesses["H2"] += 1
             if named != id and not self.promises.excused(named, queue, offset, 0, everywhere=True):
-                self.report.add("H2", f"{named} was acknowledged at {queue} offset {offset}, but that offset holds {id}")
+                self.report.add("H2", f"message {named} was acknowledged at offset {offset} of queue {queue}, but message {id} is there")
 
     def _places_are_true(self, queue: Queue) -> None:
         """Check H2 for each message of a queue that a client has read at the end, and note its place."""
@@ -91,8 +91,8 @@ class FinalCheck:
                 if number >= standing:
                     self.report.lost += 1
                 if number < standing:
-                    said = f"{cohort.debt.told.node} answered {id} with SEND_OK at {cohort.times[number]:.3f}"
-                    self.report.add("H1", f"{said}, but the message is lost, and no fault allows that")
+                    said = f"broker {cohort.debt.told.node} answered message {id} with SEND_OK at time {cohort.times[number]:.3f}"
+                    self.report.add("H1", f"{said}, but the message is lost, and none of the faults in this run excuses that loss")
 
     def _expired(self, id: str, group: str) -> bool:
         """Whether retention has removed the message's offset."""
@@ -108,7 +108,7 @@ class FinalCheck:
                 if topics is None or id in topics:
                     self.witnesses["H8"] += 1
                     if id not in had and not self._passed(id, rest.consumer_group):
-                        self.report.add("H8", f"{id} is readable, but group {rest.consumer_group} never received it")
+                        self.report.add("H8", f"message {id} is readable, but consumer group {rest.consumer_group} never received it")
 
     def _passed(self, id: str, who: str) -> bool:
         """Whether the group got another, now lost message at this offset, or the message may lie behind a corrupted record."""

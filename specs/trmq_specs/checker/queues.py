@@ -9,8 +9,9 @@ SYSTEM_TOPICS = ("%", "SCHEDULE_TOPIC", "RMQ_SYS_", "rmq_sys_", "TBW102")
 
 
 class GroupProgress:
-    """Model: a consumer group's progress in one queue. It moves forward by one, or back to an earlier position. Committed messages come
-    again only after a fault or a rebalance. A member may retry its failed message out of order."""
+    """Model: a consumer group's position in one queue. The position moves forward by one message, or back to an earlier position. Committed
+    messages are delivered again only after a fault or a rebalance. A consumer may retry a message that it has failed to process, out of
+    order."""
 
     __slots__ = ("committed", "failed", "first", "given", "last", "lasts", "next", "reasons")
 

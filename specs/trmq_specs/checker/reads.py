@@ -33,7 +33,7 @@ class Reads:
         self.witnesses["H3"] += 1
         corrupted = bool(self.cluster.corrupted_groups) if group is None else group in self.cluster.corrupted_groups
         if id not in self.sends.attempts and not corrupted:  # a record's CRC covers its body, not its id
-            self.report.add("H3", f"{id}, {where.format(*place)}, was never sent before")
+            self.report.add("H3", f"message {id} was {where.format(*place)}, but no producer had sent it")
 
     def check_stable(self, queue: Queue, offset: int, id: str, since: int | None = None) -> None:
         """H5: record `id` at an offset, and check that no other message was there before, unless faults excuse its loss.
@@ -50,7 +50,7 @@ class Reads:
             # The broker itself writes the due copy of a delayed message, and the records of system topics. No SEND_OK covers them.
             later = before is not None and (before[0] in self.sends.delayed or queue.name[0].startswith(SYSTEM_TOPICS))
             if before is not None and not altered and not self.promises.excused(before[0], queue, offset, before[1], later=later):
-                self.report.add("H5", f"{queue} offset {offset} held {before[0]} and now holds {id}")
+                self.report.add("H5", f"offset {offset} of queue {queue} contained message {before[0]}, but now contains message {id}")
             queue.seen[offset] = (id, len(self.cluster.faults.get(queue.group, ())) if since is None else since)
 
     def check_copies(self, id: str, count: int, where: str) -> None:
@@ -61,7 +61,7 @@ class Reads:
                 return  # its broker may have died before it recorded the delivery (P-DUP-4, P-DUP-R4)
             self.witnesses["H4"] += 1
             if count > sent:
-                self.report.add("H4", f"{id} is stored {count} times in {where}, and was sent {sent} times")
+                self.report.add("H4", f"message {id} is stored {count} times in {where}, but was sent only {sent} times")
 
     def queue_read(self, event: QueueRead) -> None:
         """Keep the final contents of a queue, and check each of its messages (H3, H5)."""
@@ -69,13 +69,13 @@ class Reads:
         queue.start = event.start
         queue.final = dict(enumerate(event.ids, event.start))
         for offset, id in queue.final.items():
-            self.check_sent(id, event.group, "read from {} offset {}", queue, offset)
+            self.check_sent(id, event.group, "read from queue {} at offset {}", queue, offset)
             self.check_stable(queue, offset, id)
 
     def final_read(self, event: FinalRead) -> None:
         self.found_at_end = event
         for id in event.ids:
-            self.check_sent(id, None, "read at the end")
+            self.check_sent(id, None, "read at the end of the run")
 
     def log_snapshot(self, event: LogSnapshot) -> None:
         self.snapshots[event.node] = event
@@ -89,11 +89,15 @@ class Reads:
         self.witnesses["H6"] += len(event.records)
         for record in event.records:
             if not record.queue[0].startswith(SYSTEM_TOPICS):
-                self.check_sent(record.id, event.group, "stored by {} at byte {}", event.node, record.phy_offset)
+                self.check_sent(record.id, event.group, "stored by broker {} at log offset {}", event.node, record.phy_offset)
                 copies[record.id] += 1
             expected = ends.get(record.queue, record.queue_offset)
             if record.queue_offset != expected:
-                self.report.add("H6", f"{event.node} has {record.queue} offset {record.queue_offset} where {expected} belongs")
+                self.report.add(
+                    "H6",
+                    f"the commit log of broker {event.node} has offset {record.queue_offset} of queue {record.queue} "
+                    f"where offset {expected} should follow",
+                )
             ends[record.queue] = record.queue_offset + 1
         for id, count in copies.items():
             self.check_copies(id, count, event.node)
@@ -108,4 +112,6 @@ class Reads:
                     continue  # replication is not to blame for corrupted bytes
                 self.witnesses["H10"] += 1
                 if not agree(one, other):
-                    self.report.add("H10", f"the logs of {link.master} and its slave {link.slave} differ where both have something")
+                    self.report.add(
+                        "H10", f"the commit logs of {link.master} and its slave {link.slave} differ in the range that both contain"
+                    )

@@ -58,7 +58,7 @@ class Sends:
         self.attempts[id] = self.attempts.get(id, 0) + 1
         self.witnesses["H4"] += 1
         if id in self.good:
-            self.report.add("H4", f"{id} was sent again after it had been answered with success")
+            self.report.add("H4", f"message {id} was sent again after an earlier attempt had been answered with success")
         queue = self.cluster.queues[event.group, (event.topic, event.queue_id)]
         before = self.tries.get((id, event.group))
         if before is None:
@@ -80,8 +80,8 @@ class Sends:
         self.witnesses["H9"] += 1
         if master is None or master.node != event.node or event.node in self.cluster.down:
             who = master.node if master is not None and master.node != event.node else "down"
-            said = f"{event.node} answered {event.id} with SEND_OK at {event.at:.3f}"
-            self.report.add("H9", f"{said}, though the master of {server.group} is {who}")
+            said = f"broker {event.node} answered message {event.id} with SEND_OK at time {event.at:.3f}"
+            self.report.add("H9", f"{said}, although the master of broker group {server.group} is {who}")
         self.promises.add(event, server, (event.id, event.node) not in self.unwaited)
         attempt = self.tries.get((event.id, server.group))
         if attempt is not None and attempt.queue is not None and event.queue_offset >= 0:
@@ -97,7 +97,11 @@ class Sends:
                 late = self.cluster.replaced.get(event.node)
                 self.witnesses["H9"] += 1
                 if late is not None and attempt is not None and attempt.faults >= late:
-                    self.report.add("H9", f"{event.node} answered {event.id} with SEND_OK, though that was sent after it had been replaced")
+                    self.report.add(
+                        "H9",
+                        f"broker {event.node} answered message {event.id} with SEND_OK, "
+                        "although another master had replaced this broker before the message was sent",
+                    )
 
     def finished(self, event: SendFinished) -> None:
         """Takes position and promise from the client's result if the history lacks the broker's answer."""
@@ -126,7 +130,7 @@ class Sends:
         other = queue.placed.get(offset)
         self.witnesses["H2"] += 1
         if other is not None and other != id and not self.promises.excused(other, queue, offset, attempt.faults):
-            self.report.add("H2", f"both {other} and {id} were acknowledged at {queue} offset {offset}")
+            self.report.add("H2", f"the messages {other} and {id} were both acknowledged at offset {offset} of queue {queue}")
         queue.placed[offset] = id
         self.promises.debts_by_place[id, queue, offset] = self.promises.debts[id, queue.group]
         attempt.offset = offset
@@ -134,8 +138,8 @@ class Sends:
         if front is not None:
             self.witnesses["H7"] += 1
             if offset <= front[0] and not self.promises.excused(front[1], queue, front[0], front[2]):
-                said = f"{id} was sent after {front[1]} had been acknowledged at {queue} offset {front[0]}"
-                self.report.add("H7", f"{said}, but got offset {offset}")
+                said = f"message {id} was sent after message {front[1]} had been acknowledged at offset {front[0]} of queue {queue}"
+                self.report.add("H7", f"{said}, but the later message got offset {offset}")
         last = queue.front
         # The front moves back if faults may have destroyed its message, because the offsets are then used again.
         if last is None or offset > last[0] or self.promises.excused(last[1], queue, last[0], last[2]):

@@ -1,19 +1,21 @@
 """# Access control
 
 A broker with `authenticationEnabled` and `authorizationEnabled` serves a request only if a user has signed it, and that user's policies
-allow it. An operator changes a user at the master. The change is *confirmed* when the master has answered it with success and without a
-warning. Until then, a request may meet the old rights or the new ones.
+allow the request. To change a user, an operator sends the change to the master. The change is *confirmed* when the master has answered it
+with success and without a warning. Until then, a broker may check a request against either the user's old permissions or the new ones.
 
-With `clusterAuthenticationEnabled`, a name server takes a change only from the brokers' user and from the operator.
+With `clusterAuthenticationEnabled`, a name server accepts a request that changes its data only from the user that the brokers sign with,
+and from the operator.
 
 Sources: ref:features#5.1, #5.2.
 
 **Not promised**:
 
-- That a signature of Apache's clients is valid only once. It has no nonce.
-- That traffic is secret, or that answers are genuine. That needs TLS.
-- That a slave or a former master which is cut off from its group knows a change.
-- That routes, the names of topics and the addresses of brokers are secret. A name server tells them to everybody.
+- That a signed request from one of Apache's clients is accepted only once. Its signature has no nonce (a value that is used only once), so
+  somebody who has copied the request can send it again.
+- That network traffic is secret, or that an answer really comes from the server. Both need TLS.
+- That a slave or a former master knows about a change of a user while it is cut off from the rest of its broker group.
+- That routes, the names of topics and the addresses of brokers are secret. A name server gives them to every client that asks.
 """
 
 from __future__ import annotations
@@ -137,7 +139,8 @@ class Inspected(FeatureEvent):
 
 
 class Rights:
-    """Model: each user's right, which is unknown during a change, and the sends that were under way with a known right."""
+    """Model: whether each user has the permission (this is unknown while the user is being changed), and the sends that were in progress
+    while their user's permission was known."""
 
     def __init__(self) -> None:
         self.known: dict[str, bool] = {}  # user → its confirmed right; absent during a change
@@ -183,11 +186,12 @@ def ended_with(history: History, allowed: bool) -> Iterator[SendEnded]:
 
 @clause(
     "P-ACC-1",
-    "No consumer gets a message whose request was unsigned, signed with a wrong password, altered, or copied from a request of trmq's "
-    "client. With signatureNonceRequired, that also holds for a copy of any other client's request.",
+    "No consumer receives a message whose send request was unsigned, was signed with a wrong password, was altered after it was signed, "
+    "or was a copy (replay) of a request from trmq's client. With the setting signatureNonceRequired, this also holds for a copy of a "
+    "request from any other client.",
     source=SIGNATURES,
     mutants=("body_is_not_signed", "stamp_is_ignored"),
-    upstream="a copied request is accepted",
+    upstream="accepts a copied request",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -198,11 +202,11 @@ def no_forgery(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-2",
-    "After a user's right to send was taken away and that was confirmed, every later master refuses its sends, and no consumer gets them. "
-    "This holds until the next change of that user begins.",
+    "After a user's permission to send was revoked and the master has confirmed that change, this master and every later master refuse "
+    "the user's sends. No consumer receives the messages of these sends. This holds until the next change of that user begins.",
     source=POLICIES,
     mutants=("changed_user_stays_cached", "users_are_not_written"),
-    upstream="each broker has its own users, so a new master may have other ones",
+    upstream="each broker has its own list of users, so a new master may have different users",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -213,12 +217,13 @@ def revoked_stays_revoked(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-3",
-    "After a user's right to send or to consume was given and that was confirmed, no later master refuses its sends or its pulls with "
-    "NO_PERMISSION. It also gets all else that its entries allow, whatever other users do or lose. This holds until the next change of "
-    "that user begins.",
+    "After a user was granted the permission to send or to consume and the master has confirmed that change, neither this master nor a "
+    "later master refuses the user's sends or pulls with NO_PERMISSION. The brokers also serve every other request that the user's policy "
+    "entries allow, whatever other users do and whatever permissions other users lose. This holds until the next change of that user "
+    "begins.",
     source=POLICIES,
     mutants=("users_are_not_replicated",),
-    upstream="each broker has its own users, so a new master may have other ones",
+    upstream="each broker has its own list of users, so a new master may have different users",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -232,10 +237,10 @@ def granted_stays_granted(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-4",
-    "No answer, no file of users and no commit log has a user's password.",
+    "A user's password appears in no answer from a server, in no file that lists the users, and in no commit log.",
     source=POLICIES,
     mutants=("password_is_not_sealed",),
-    upstream="answers and files have the passwords (ref:features#A1, #A2)",
+    upstream="answers and files contain the passwords (ref:features#A1, #A2)",
     modes=FEATURE_MODES,
 )
 def passwords_stay_secret(history: History) -> Witnesses:
@@ -244,11 +249,12 @@ def passwords_stay_secret(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-5",
-    "After a user's right to consume was taken away and that was confirmed, it gets no later message, also not by a pull that was held. "
-    "This holds until the next change of that user begins.",
+    "After a user's permission to consume was revoked and the master has confirmed that change, the user receives no message that is sent "
+    "later. This also holds for a pull that was already waiting at the broker (a long poll). It holds until the next change of that user "
+    "begins.",
     source=POLICIES,
     mutants=("held_pull_outlives_its_right",),
-    upstream="a held pull is not checked again",
+    upstream="does not check the permission again for a pull that is already waiting",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -260,11 +266,12 @@ def nothing_after_revocation(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-6",
-    "A name server with clusterAuthenticationEnabled refuses to close a broker group, to register a broker, to remove a route and to "
-    "write its key-value configuration, unless the brokers' user or the operator has signed the request.",
+    "A name server with clusterAuthenticationEnabled refuses the following requests, unless they are signed by the brokers' own user or "
+    "by the operator: closing a broker group for sends, registering a broker, removing a route, and writing the name server's key-value "
+    "configuration.",
     source=SIGNATURES,
     mutants=("name_server_checks_no_change",),
-    upstream="a name server checks no users",
+    upstream="a name server does not check users",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -274,9 +281,9 @@ def routes_stay_protected(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-7",
-    "Only a Super user may make a Super user, or pull from a broker's internal topics. Any other user may change a user, a policy, a topic "
-    "or a consumer group, or pull from a topic, only if an entry of its policies allows that. No user gets the replies for a client id "
-    "that a broker has reserved for another user.",
+    "Only a user of the type Super may make another user a Super user, or pull from a broker's internal topics. Any other user may change "
+    "a user, a policy, a topic or a consumer group, or pull from a topic, only if an entry in that user's policies allows it. In "
+    "request-reply messaging, no user receives the replies for a client id that a broker has reserved for another user.",
     source=POLICIES,
     mutants=("each_user_is_a_super_user",),
     upstream="not compared",
@@ -289,11 +296,13 @@ def no_right_without_an_entry(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-8",
-    "After its first 21 wrong passwords, a connection that waits for each refusal can try at most ten passwords a second. After more "
-    "than 101 new connections of one address have failed at once, a quick answer no longer shows that a password is right.",
+    "After its first 21 wrong passwords, a connection that waits for each refusal can try at most ten passwords per second. A client may "
+    "also guess without waiting, with a new connection for each guess. After more than 101 new connections from one address have failed "
+    "to authenticate at the same time, a quick answer no longer shows that a password is right: the answer to the right password is "
+    "delayed too.",
     source=SIGNATURES,
     mutants=("a_guess_is_refused_at_once",),
-    upstream="delays no refusal",
+    upstream="refuses each wrong password without a delay",
     modes=FEATURE_MODES,
     visible="client",
 )

@@ -1,16 +1,18 @@
 """# Retries and order with any client
 
-Apache's clients keep a route for 30 s, and some of them misread a refusal (ref:refusals#4, #6). An application still gets its failed
-messages again, and gets the messages of a key in order. These clauses need only what producers and handlers see. They are judged with
-trmq's client and with the habits of Java 5, Java 4 and Go 2.1.2, while members join, leave and crash.
+Apache's clients use a cached route for 30 s, and some of them misinterpret a broker's refusal of a request (ref:refusals#4, #6). In spite
+of that, an application receives a message again after it has failed to process it, and receives the messages with the same sharding key in
+order. The checks on this page need only what producers and message handlers see. The tests run them with trmq's client, and with simulated
+clients that behave like Apache's clients Java 5, Java 4 and Go 2.1.2, while consumers join, leave and crash.
 
-Sources: ref:client#3, #6. Pops have their own retries and their own order (ref:features#3).
+Sources: ref:client#3, #6. Pop consumption has its own rules for retries and for order (ref:features#3).
 
 **Not promised**:
 
-- Anything for a message that was not answered SEND_OK, or that a fault has removed from every log.
-- That a handler gets a message only once.
-- That a key keeps its queue while a broker group is missing from the producer's route, or with another kind of client.
+- Anything for a message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of every broker.
+- That a message handler receives a message only once.
+- That a sharding key keeps going to the same queue while a broker group is missing from the producer's route, or that two kinds of client
+  (for example Java and Go) choose the same queue for it.
 """
 
 from __future__ import annotations
@@ -91,7 +93,7 @@ class WorkEnded(FeatureEvent):
 
 
 class Backlog:
-    """Model: each queue has its acknowledged messages, and each consumer group works them off."""
+    """Model: the acknowledged messages of each queue, and which of them each consumer group has processed successfully."""
 
     def __init__(self) -> None:
         self._accepted: defaultdict[Queue, set[int]] = defaultdict(set)
@@ -115,12 +117,12 @@ def outcomes(history: History, outcome: str) -> Counter[tuple[str, int]]:
 
 @clause(
     "P-APP-1",
-    "Each consumer group handles each message that got SEND_OK with success, or has it as a dead letter. With at most one retry from the "
-    "broker, that is so within 300 s after the faults have ended.",
+    "Each consumer group successfully processes each message whose send got SEND_OK, or the message becomes a dead letter of that group. "
+    "If the broker delivers a message for at most one retry, this happens within 300 s after the faults have ended.",
     source="ref:refusals#4, #6",
     kind="eventually",
     mutants=("a_former_master_refuses_gos_send_back",),
-    upstream="Go's consumer drops a message whose send-back is refused (ref:refusals#4)",
+    upstream="Apache's Go consumer drops a failed message if the broker refuses to take it back for a retry (ref:refusals#4)",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -133,7 +135,8 @@ def handled_or_dead(history: History) -> Witnesses:
 
 @clause(
     "P-APP-2",
-    "A message becomes a dead letter only after the group's handlers have failed it once, and once more for each allowed retry.",
+    "A message becomes a dead letter only after the consumer group's handlers have failed to process it on the first delivery and on each "
+    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times.",
     source="ref:client#6",
     mutants=("the_last_retry_is_left_out",),
     modes=FEATURE_MODES,
@@ -148,10 +151,12 @@ def dead_only_after_its_tries(history: History) -> Witnesses:
 
 @clause(
     "P-APP-3",
-    "A kind of client sends a key to the same queue whenever its route has the same queues.",
+    "Producers that use the same kind of client (for example, Apache's Java client) send all messages with the same sharding key to the "
+    "same queue, whenever the topic's route contains the same queues.",
     source="ref:client#3",
     mutants=("a_route_lists_groups_as_they_registered",),
-    upstream="a restart can move Go's keys, if the names of two broker groups share a bucket of a `HashMap`",
+    upstream="with the Go client, a restart can move sharding keys to other queues, if the names of two broker groups share a bucket of a "
+    "`HashMap`",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -165,8 +170,8 @@ def a_key_keeps_its_queue(history: History) -> Witnesses:
 
 @clause(
     "P-APP-4",
-    "An orderly group without a limit of retries begins a message only when it has handled with success all messages that got SEND_OK "
-    "in that queue before this one was sent.",
+    "An orderly consumer group with unlimited retries begins to process a message only after it has successfully processed all earlier "
+    "messages of that queue. The earlier messages are those that got SEND_OK before this message was sent.",
     source="ref:client#6",
     mutants=("a_member_starts_one_message_late",),
     modes=FEATURE_MODES,
@@ -183,12 +188,13 @@ def in_the_order_of_the_sends(history: History) -> Witnesses:
 
 @clause(
     "P-APP-5",
-    "An orderly group begins no message of a queue during the first 30 s of its handler for another one. Exception: without elections a "
-    "master forgets its locks, so another member may do that if the master has changed or restarted since 30 s before that handler "
-    "began.",
+    "During the first 30 s in which a handler of an orderly consumer group processes a message, the group does not begin to process "
+    "another message of the same queue. Exception: in a broker group without elections, a master loses its queue locks when it is "
+    "replaced or restarts; if that has happened since 30 s before the first handler began, a different consumer may begin another message "
+    "of the queue.",
     source="ref:client#6",
     mutants=("each_member_gets_the_lock",),
-    upstream="an elected master forgets the locks too",
+    upstream="the queue locks are lost also when masters are elected",
     modes=FEATURE_MODES,
     visible="client",
 )

@@ -1,20 +1,23 @@
 """# Delayed delivery
 
-A recoverable fault loses no message (ref:articles#reliability). That includes a message that waits for its time. The delay levels are
-`messageDelayLevel` of Apache RocketMQ 5.4.0: "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
+A fault from which the broker can recover loses no message (ref:articles#reliability). That includes a delayed message that is not yet due.
+A producer chooses the delay by its *level*. The delay levels are those of `messageDelayLevel` in Apache RocketMQ 5.4.0: "1s 5s 10s 30s 1m
+2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
 
-The broker stores a delayed message separately, and copies it to its topic when it is due. The broker records its progress. After a crash it
-may deliver the last messages again, but it skips none. In a group of several brokers, setting a wall clock changes no delay.
+The broker first stores a delayed message outside its topic, and copies the message to its topic when it is due. The broker records how far
+it has got with these deliveries. After a crash, it may deliver the last messages again, but it skips none. In a broker group with several
+brokers, setting a machine's wall clock changes no delay.
 
 Other sources: `ScheduleMessageService`; ref:ha-semantics#P-DLY-1 to #P-DLY-3; ref:client#8.
 
 **Not promised**:
 
-- Delays other than the levels.
-- An order between messages of different levels.
-- That a message which became due while its broker was down arrives before the consumers have found the broker again.
-- That no message arrives twice after a crash (P-DUP-R4).
-- The delay of a message that waits across a power cut, if most wall clocks of its broker group are wrong.
+- Delays other than those of the delay levels. The page `timer` covers messages with any other delay.
+- Any order between messages with different delay levels.
+- That a message which became due while its broker was down arrives as soon as the broker is back. The consumers must first find the broker
+  again.
+- That a delayed message arrives only once after a crash of the broker (P-DUP-R4).
+- That the delay is correct for a message that waits during a power loss, if most wall clocks of its broker group are wrong.
 """
 
 from __future__ import annotations
@@ -80,7 +83,7 @@ def delivery_is_recorded(request: DelayRequested | SendBackReceived, faults: Fau
 
 
 class DelayedMessages:
-    """Model: the due time of each delayed message, and the time since which nothing blocks delivery."""
+    """Model: the due time of each delayed message, and for each broker group the time from which no fault excuses a late delivery."""
 
     def __init__(self) -> None:
         self.due: dict[str, float] = {}
@@ -132,11 +135,12 @@ def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessag
 
 @clause(
     "P-DLY-1",
-    "No consumer gets a delayed message before its delay has passed, even if clocks jump. Exception: it waited across a reboot with wrong "
-    "clocks in its broker group, or the clock of a single broker was set (P-TMR-1).",
+    "No consumer receives a delayed message before its delay has passed, even if wall clocks jump. Exceptions: while the message waited, "
+    "a machine of its broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the exact conditions); or the broker "
+    "group has only one broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
     source=SCHEDULE,
     mutants=("delay_too_early",),
-    upstream="after the clock was set back it delivers at once",
+    upstream="delivers the message at once after the clock was set back",
 )
 def never_early(history: History) -> Witnesses:
     for event, waiting in arrivals(history):
@@ -147,9 +151,11 @@ def never_early(history: History) -> Witnesses:
 
 @clause(
     "P-DLY-2",
-    "A delayed message arrives within 2 s of its time. That time moves to 45 s after the end of a pause or a lasting fault, after a "
-    "node's start or stop, and after a change of the consumers or their queues. What happens in another broker group counts only "
-    "if it overlaps with such a wait, or ends in a healing of the whole cluster.",
+    "A delayed message reaches the consumers within 2 s after it is due. After a disturbance, these 2 s begin no earlier than 45 s after "
+    "the disturbance has ended. The disturbances are: a pause of a node, a lasting fault (of a link, a disk or a clock), the start or "
+    "stop of a node, and a change of the consumers or of their assigned queues. A disturbance in another broker group counts only if it "
+    "overlaps with such a wait of the message's own broker group, or if it ends when the test ends all faults of the whole cluster at "
+    "once.",
     source=SCHEDULE,
     kind="eventually",
     mutants=("delay_too_late",),
@@ -161,7 +167,8 @@ def punctual(history: History) -> Witnesses:
 
 @clause(
     "P-DLY-3",
-    "Every acknowledged delayed message is delivered by the time of P-DLY-2 despite crashes, unless faults destroyed every copy.",
+    "Every acknowledged delayed message is delivered within the time limit of P-DLY-2, even if brokers crash, unless faults have "
+    "destroyed every copy of the message.",
     source=NONE_LOST,
     kind="eventually",
     mutants=("delay_progress_runs_ahead",),

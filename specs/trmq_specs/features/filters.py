@@ -1,14 +1,16 @@
 """# Filters
 
-A group subscribes with a condition on the properties of a message, in SQL92. A condition is true, false or unknown. A comparison with a
-property that is missing, or that is no number, is unknown. The group gets exactly the messages for which its condition is true.
+A consumer group can subscribe with a filter: a condition on the properties of a message, written in SQL92. For each message, the condition
+is true, false or unknown. A comparison is unknown if the property is missing, or if the comparison needs a number and the property is not a
+number. For example, `price > 5` is unknown for a message without the property `price`. The consumer group receives exactly the messages for
+which its condition is true.
 
 Sources: ref:features#4; `ExpressionMessageFilter`, `SelectorParser.jj`.
 
 **Not promised**:
 
-- Anything for a group whose members have different filters.
-- That a retry is filtered again after the group's filter has changed.
+- Anything for a consumer group whose consumers use different filters.
+- That the broker applies the new filter to a message that waits for a retry, after the consumer group has changed its filter.
 """
 
 from __future__ import annotations
@@ -70,7 +72,8 @@ class FilteringEnded(FeatureEvent):
 
 
 class Filters:
-    """Model: the conditions and the messages. Truth is a number: 0 is false, 0.5 unknown, and 1 true."""
+    """Model: the consumer groups' conditions and the messages. The result of a condition is a number: 0 is false, 0.5 is unknown, and 1 is
+    true."""
 
     def __init__(self, events: tuple[Event, ...]) -> None:
         self.conditions = {each.group: each.condition for each in events if isinstance(each, FilterChosen)}
@@ -104,7 +107,8 @@ def received(history: History) -> Iterator[MatchReceived]:
 
 @clause(
     "P-FIL-1",
-    "A group gets only messages for which its condition is true: from a master or a slave, by pull or by pop.",
+    "A consumer group receives only messages for which its SQL92 filter is true. This holds for a master and for a slave, and for pull "
+    "and pop consumption.",
     source=SQL,
     mutants=("unknown_counts_as_false",),
     modes=FEATURE_MODES,
@@ -118,11 +122,11 @@ def only_matches(history: History) -> Witnesses:
 
 @clause(
     "P-FIL-2",
-    "A group gets every acknowledged message for which its condition is true, within 60 s after the last fault.",
+    "A consumer group receives every acknowledged message for which its SQL92 filter is true, within 60 s after the last fault.",
     source=SQL,
     kind="eventually",
     mutants=("a_fraction_is_no_number", "a_pull_skips_the_record_at_its_limit"),
-    upstream="it drops a message whose number does not fit the type of the literal (Q2)",
+    upstream="drops a message if the number in its property does not fit the type of the number in the filter (ref:features#Q2)",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -136,10 +140,10 @@ def every_match(history: History) -> Witnesses:
 
 @clause(
     "P-FIL-3",
-    "A pull with an expression that cannot be read gets no message.",
+    "If the broker cannot parse the filter expression of a pull, that pull returns no message.",
     source=SQL,
     mutants=("a_bad_expression_selects_all",),
-    upstream="it delivers every message (Q5)",
+    upstream="delivers every message to such a pull (ref:features#Q5)",
     modes=FEATURE_MODES,
     visible="client",
 )

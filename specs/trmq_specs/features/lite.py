@@ -1,15 +1,16 @@
 """# Lite topics
 
-A lite topic is a small ordered stream within a parent topic. A group subscribes to lite topics by name, or to all of them. It has a
-position in each, which its acks move. While a message has no ack, its lite topic gives the group nothing else.
+A lite topic is a small, ordered stream of messages inside a parent topic. A consumer group subscribes to lite topics by name, or to all
+lite topics of the parent topic. The consumer group has a position in each lite topic, and moves that position by acknowledging (*acking*)
+messages. While a delivered message has no ack, the consumer group receives no further messages from that lite topic.
 
 Sources: ref:features#lite; `PopLiteMessageProcessor`, `AckMessageProcessor#ackLite`.
 
 **Not promised**:
 
-- That a message stays invisible when its master restarts or is replaced.
-- That an ack survives which the broker has not confirmed, or which came before the ack of an earlier message of its lite topic.
-- Anything about a lite topic that has expired, or whose group was moved by a subscription.
+- That a delivered message without an ack stays invisible (hidden from the consumer group) when its master restarts or is replaced.
+- That an ack survives if the broker has not confirmed it, or if it came before the ack of an earlier message of the same lite topic.
+- Anything about a lite topic that has expired, or in which a subscription has moved the consumer group to another position.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class LinesEnded(FeatureEvent):
 
 
 class Lines:
-    """Model: the messages of each lite topic, and what each group has done with them."""
+    """Model: the messages of each lite topic, and which of them each consumer group has processed and acknowledged."""
 
     def __init__(self) -> None:
         self.sent: dict[str, list[int]] = {}  # lite topic → the ids of its messages
@@ -105,7 +106,8 @@ def steps(history: History) -> Iterator[tuple[Event, Lines]]:
 
 @clause(
     "P-LITE-1",
-    "A group works on each message of its lite topics that was answered SEND_OK, within 20 s after the faults are healed.",
+    "A consumer group processes each message of its lite topics whose send was answered with SEND_OK, within 20 s after the faults have "
+    "ended.",
     source=LITE,
     kind="eventually",
     mutants=("a_client_lists_its_lite_topics_only_once",),
@@ -120,7 +122,7 @@ def no_message_of_a_lite_topic_stays_unseen(history: History) -> Witnesses:
 
 @clause(
     "P-LITE-2",
-    "A group gets a message only after it has worked on all earlier messages of that lite topic.",
+    "A consumer group receives a message of a lite topic only after it has processed all earlier messages of that lite topic.",
     source=LITE,
     mutants=("a_lite_pop_passes_a_message_without_an_ack",),
     modes=FEATURE_MODES,
@@ -134,7 +136,8 @@ def a_lite_topic_keeps_its_order(history: History) -> Witnesses:
 
 @clause(
     "P-LITE-3",
-    "A message of a lite topic whose ack was confirmed is not delivered again, also not by a restarted or a new master.",
+    "After the broker has confirmed a consumer group's ack for a message of a lite topic, that message is not delivered to the group "
+    "again, not even by a restarted or a new master.",
     source=LITE,
     mutants=("a_master_finds_no_lite_position_in_the_log",),
     modes=FEATURE_MODES,

@@ -1,18 +1,22 @@
 """# Adding and draining broker groups
 
-An operator adds a broker group to a running cluster, or drains one and then stops it. The commands may be interrupted and repeated at any
-moment, and masters may fail meanwhile. Producers keep each route for up to 30 s.
+An operator adds a broker group to a running cluster with `trmq cluster add`. To remove a broker group, the operator drains it with `trmq
+cluster drain` and then stops it. During a drain, producers stop sending to the broker group, and consumers finish its messages. The
+operator may interrupt and repeat these commands at any moment, and masters may fail while the commands run. Producers use a cached route
+for up to 30 s.
 
 Sources: ref:client#3, #5; ref:features#2.4.
 
 **Not promised**:
 
-- Anything to a producer that keeps a route for longer than the commands wait (35 s by default).
-- That a moved timer can be recalled, or that it comes only once after an interrupted drain.
-- The order of a topic whose queues change without a pause.
-- The backlog of a new queue to a stopped consumer that broadcasts. Without `add`, also if the topic's older broker groups are Apache's,
-  retired or in another cluster.
-- Consumed messages: they stay in the drained group.
+- Anything for a producer that uses a cached route for longer than the commands wait for new routes to spread (35 s by default).
+- That a scheduled message can still be recalled (cancelled) after a drain has moved it to another broker group, or that it is delivered
+  only once after an interrupted drain.
+- That a topic's messages stay in order if the command changes the topic's queues without pausing the sends (`--ordered pause`).
+- That a broadcasting consumer receives the messages that were sent to a new queue while that consumer was stopped. If the broker group was
+  added without `trmq cluster add`, other stopped consumers may miss these messages too, if the topic's older broker groups run Apache's
+  brokers, are retired, or belong to another cluster.
+- That a drain moves messages that were already consumed. They stay in the drained broker group.
 """
 
 from __future__ import annotations
@@ -112,7 +116,8 @@ class BacklogSettled(FeatureEvent):
 
 
 class Debts:
-    """Model: a broker owes each acknowledged message to every consumer group, from its due time on, whichever broker group holds it."""
+    """Model: every consumer group must receive each acknowledged message, but not before the message is due. It does not matter which
+    broker group stores the message."""
 
     def __init__(self, history: History) -> None:
         self.due = {event.id: event.due for event in history.events if isinstance(event, MoveAnswered) and event.code == 0}
@@ -128,11 +133,12 @@ class Debts:
 
 @clause(
     "P-MOV-1",
-    "When `add` has ended, each consumer group of a topic has an offset in each new queue. That of a stopped group is the queue's start.",
+    "When `trmq cluster add` has finished, each consumer group of a topic has a committed offset in each new queue of that topic. For a "
+    "consumer group that was not running, this offset is the beginning of the queue.",
     source=STARTS,
     modes=FEATURE_MODES,
     mutants=("add_gives_no_offsets",),
-    upstream="it has no such command",
+    upstream="has no such command",
 )
 def no_group_skips_a_new_queue(history: History) -> Witnesses:
     for event in history.events:
@@ -143,16 +149,16 @@ def no_group_skips_a_new_queue(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-2",
-    "A drained group can be stopped for good. Each consumer group gets every acknowledged message, timer and committed transaction, none "
-    "before its time, or has it as a dead letter in another group. Exception: a timer may be early after the faults of clocks "
-    "that P-TMR-1 names.",
+    "After a broker group has been drained, the operator can stop it permanently. Each consumer group still receives every acknowledged "
+    "message, scheduled message and committed transaction, or has it as a dead letter in another broker group. No message arrives before "
+    "it is due. Exception: a scheduled message may arrive early after the clock faults that P-TMR-1 lists.",
     source=RECALL,
     modes=FEATURE_MODES,
     mutants=(
         *("drain_ignores_the_lag", "drain_ignores_open_transactions", "drain_recalls_without_a_copy"),
         *("drain_leaves_the_dead_letters", "a_moved_timer_is_early"),
     ),
-    upstream="it has no such command",
+    upstream="has no such command",
 )
 def nothing_stays_behind(history: History) -> Witnesses:
     debts = Debts(history)
@@ -169,11 +175,12 @@ def nothing_stays_behind(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-3",
-    "Add, drain and undo make no broker refuse a send, except to a paused topic. That holds for a producer whose route is 30 s old.",
+    "Adding a broker group, draining one, or undoing a drain does not make any broker refuse a send, except a send to a topic that the "
+    "command has paused. This also holds for a producer whose cached route is 30 s old.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("drain_refuses_sends_at_once",),
-    upstream="a read-only broker refuses the sends to ordered topics at once",
+    upstream="a broker that is set to read-only refuses the sends to ordered topics at once",
 )
 def no_send_is_refused(history: History) -> Witnesses:
     for event in history.events:
@@ -183,12 +190,13 @@ def no_send_is_refused(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-4",
-    "With a pause, an orderly consumer finishes a message before it gets the next one of that sharding key from another queue. "
-    "Exception: a producer whose route lacks a broker group, because that has no master, moves the keys without a pause.",
+    "If sends are paused while a broker group is added or drained (`--ordered pause`), an orderly consumer finishes a message before it "
+    "receives the next message with the same sharding key from another queue. Exception: if a broker group has no master and is therefore "
+    "missing from a producer's route, that producer moves sharding keys to other queues without a pause.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("a_pause_waits_for_no_consumer",),
-    upstream="it has no such command",
+    upstream="has no such command",
 )
 def a_pause_keeps_the_order(history: History) -> Witnesses:
     handled: dict[str, int] = {}  # message → the index of the event that first finished it
@@ -206,14 +214,15 @@ def a_pause_keeps_the_order(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-5",
-    "A consumer group that starts at the last offset gets the stored messages of each queue that its topic got while it was stopped, "
-    "also in another broker group. Without a fault, a new group's push consumer gets none from a queue that has lost its "
-    "first message.",
+    "If a topic gets new queues while a consumer group is stopped, that group later receives the messages stored in the new queues, even "
+    "though it is set to start at the last offset. This also holds for new queues in another broker group. A new consumer group with that "
+    "setting is treated differently: if there is no fault, its push consumer receives none of the stored messages of a queue whose first "
+    "message is already deleted.",
     source=STARTS,
     kind="eventually",
     modes=FEATURE_MODES,
     mutants=("a_new_broker_group_asks_no_other", "each_group_counts_as_old"),
-    upstream="broken: the stopped group starts at the end of such a queue",
+    upstream="broken: the consumer group that was stopped starts at the end of a new queue",
 )
 def a_stopped_group_gets_its_backlog(history: History) -> Witnesses:
     handled = {(event.group, event.id) for event in history.all(BacklogHandled)}

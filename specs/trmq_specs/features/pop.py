@@ -1,23 +1,30 @@
 """# Pop consumption
 
-A broker lends a message to one member of a group, for an invisible time. The member acknowledges it, or the message comes again. After the
-group's last attempt it becomes a dead letter. In an orderly group, a queue gives no message before the earlier ones are acknowledged.
+With pop consumption, the broker gives a message to one consumer of a consumer group, and hides the message from that group for a period
+called the *invisible time*. If the consumer does not acknowledge (*ack*) the message in that time, the broker delivers it again. After the
+consumer group's last allowed attempt, the message becomes a dead letter. An orderly consumer group receives no message from a queue before
+it has acknowledged the earlier messages of that queue.
 
-While a manual group has no master, a slave serves the groups that are not orderly.
+While a broker group in master-slave mode (without elections) has no master, a slave serves the pops of the consumer groups that are not
+orderly.
 
-A master without elections confirms acks also while its disk is full, so that its consumers go on. It records them when there is room again.
+The master of a broker group without elections confirms acks even while its disk is full, so that its consumers can continue. It writes
+these acks to the disk when there is free space again.
 
 Sources: ref:features#3; `PopMessageProcessor`, `AckMessageProcessor`.
 
 **Not promised**:
 
-- That a message stays invisible, or that its attempts are counted, if the record of its pop is lost with its master.
-- That an ack survives which the broker has not confirmed, or which a full disk has kept a master without elections from recording.
-- That an ack is final which a slave has confirmed, or that a slave knows of all acks and attempts.
-- That an ack is final which a simple gRPC consumer of an orderly group sends ahead of that of an earlier message of the queue. As in
-  Apache, it counts only together with that one. If the earlier message comes again, so do those behind it.
-- That a message has only one dead letter after a crash or a failover, unless a short search of the key index finds the first.
-- An order between the messages of a group that is not orderly.
+- That a popped message stays invisible, or that its delivery attempts are counted, if the master fails and its record of the pop is lost.
+- That an ack survives if the broker has not confirmed it, or if a master without elections could not write it because its disk was full.
+- That an ack is final if a slave has confirmed it: the message may be delivered again. A slave also may not know of all acks and all
+  delivery attempts.
+- That an ack is final if a gRPC simple consumer of an orderly consumer group sends it before the ack of an earlier message of the same
+  queue. As in Apache RocketMQ, the later ack takes effect only together with the earlier ack. If the broker delivers the earlier message
+  again, it also delivers the messages after it again.
+- That a message becomes a dead letter only once after a crash or a failover. The master avoids a second dead letter only if it finds the
+  first one with a short search in the key index.
+- Any order between the messages that a consumer group receives, if that group is not orderly.
 """
 
 from __future__ import annotations
@@ -153,7 +160,7 @@ class MasterWasAway(FeatureEvent):
 
 
 class Jobs:
-    """Model: what each group may still get, and from when."""
+    """Model: which messages each consumer group may still receive, and from what time on."""
 
     def __init__(self) -> None:
         self.sent: list[JobSent] = []
@@ -187,7 +194,8 @@ def steps(history: History) -> Iterator[tuple[Event, Jobs]]:
 
 @clause(
     "P-POP-1",
-    "Each group works on each message that was answered SEND_OK, or has it as a dead letter, within 90 s after the faults are healed.",
+    "Each consumer group that consumes by pop processes each message whose send was answered with SEND_OK, or the message becomes a dead "
+    "letter of that group. This happens within 90 s after the faults have ended.",
     source=POP,
     kind="eventually",
     mutants=("the_offset_passes_popped_messages",),
@@ -202,8 +210,9 @@ def no_popped_message_is_lost(history: History) -> Witnesses:
 
 @clause(
     "P-POP-2",
-    "A message does not come again more than half a second before the end of its invisible time, as last changed, unless there was a "
-    "fault since its delivery. A switch or a restart of the master counts as a fault only if it loses records, or within 0.1 s of the pop.",
+    "The broker does not deliver a popped message again more than half a second before its invisible time ends, unless there was a fault "
+    "since the delivery. If the consumer has changed the invisible time, the latest change counts. A change or a restart of the master "
+    "counts as a fault here only if it loses records, or if it happens within 0.1 s of the pop.",
     source=POP,
     mutants=("a_change_keeps_the_old_deadline",),
     modes=FEATURE_MODES,
@@ -232,12 +241,13 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
 
 @clause(
     "P-POP-3",
-    "A message whose ack a master has confirmed is not delivered again by a master, also not by a restarted or a new one. A delivery that "
-    "was under way may arrive within half a second. Exception: a master without elections ran out of space or descriptors before the "
-    "ack, it stopped after the ack, and its group did not run for 30 s without a fault between the two.",
+    "After a master has confirmed the ack of a popped message, no master delivers that message again, not even a restarted or a new "
+    "master. A delivery that was already on its way may still arrive within half a second. Exception: the master of a broker group "
+    "without elections ran out of disk space or file descriptors before the ack, that master stopped after the ack, and the broker group "
+    "did not run for 30 s without a fault between the shortage and the stop.",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
-    upstream="confirms the ack of a stale handle, and delivers the message again",
+    upstream="confirms an ack whose receipt handle is out of date, and delivers the message again",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -252,12 +262,13 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
 
 @clause(
     "P-POP-4",
-    "A group that is not orderly gets a message again at most retryMaxTimes times, as far as its master knows the earlier deliveries. "
-    "In each group, the retry count of a delivery includes those. A message gets one dead letter, also if its master dies just after it, "
-    "provided that a short search of the key index finds that one.",
+    "A consumer group that is not orderly receives a popped message again at most retryMaxTimes times, counting the earlier deliveries "
+    "that the master knows of. In every consumer group, orderly or not, the retry count of a delivered message includes these known "
+    "earlier deliveries. A message that becomes a dead letter is stored as a dead letter only once. This also holds if the master dies "
+    "just after it has stored the dead letter, provided that the next master finds that dead letter with a short search in the key index.",
     source=POP,
     mutants=("attempts_have_no_limit",),
-    upstream="has no limit",
+    upstream="does not limit the number of deliveries",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -274,7 +285,8 @@ def attempts_are_limited(history: History) -> Witnesses:
 
 @clause(
     "P-POP-5",
-    "An orderly group gets a message only after it has worked on all earlier messages of that queue, except for its dead letters.",
+    "An orderly consumer group that consumes by pop receives a message only after it has processed all earlier messages of the same "
+    "queue. Earlier messages that have become dead letters of that group do not count.",
     source="ref:features#3.4",
     mutants=("an_orderly_queue_is_never_locked",),
     modes=FEATURE_MODES,
@@ -290,12 +302,13 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 
 @clause(
     "P-POP-6",
-    "While the killed master of a manual group is away, its slave gives a group that is not orderly its messages within 10 s. "
-    "Exception: the group would start at the slave's first message, after retention has removed older ones that the master may still have.",
+    "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pops while that master is down. "
+    "A consumer group that is not orderly receives its messages from the slave within 10 s. Exception: the consumer group would have to "
+    "start at the slave's first message, and retention has deleted older messages that the master may still have.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),
-    upstream="has this only with enableSlaveActingMaster",
+    upstream="a slave serves pops only with enableSlaveActingMaster",
     modes=("sync-pair",),
     visible="client",
 )
@@ -328,9 +341,11 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
 
 @clause(
     "P-POP-7",
-    "Without a fault, a waiting pop is answered within half a second after a message has become visible: it was sent, its invisible time "
-    "has ended, or an orderly group has acked the one before. From then on, no pop that asks for that message gets an empty answer. "
-    "Faults count as in P-POP-2, and so do the first 2 s of a manual master that has a slave.",
+    "If there is no fault, the broker answers a waiting pop request within half a second after a message has become visible. A message "
+    "becomes visible when it is sent, when its invisible time ends, or when an orderly consumer group acks the message before it. After "
+    "that half second, no pop request that asks for this message gets an empty answer. Here, a change or a restart of the master counts "
+    "as a fault under the same conditions as in P-POP-2. In master-slave mode (without elections), the first 2 s of a master that has a "
+    "slave also count as a fault.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",

@@ -1,15 +1,18 @@
 """# Rate limits and pauses
 
-An operator limits the messages that a group gets or that a topic takes, or pauses a group. Each broker group counts for itself. A consumer
-waits, and gets no error. A send above a limit is refused, and is not stored.
+An operator can limit how many messages per second a consumer group receives, or how many a topic accepts. An operator can also pause a
+consumer group. Each broker group counts the messages separately. A consumer of a limited or paused consumer group waits for its messages,
+and gets no error. If a send exceeds a topic's limit, the broker refuses the send and does not store the message.
 
-Sources: Apache has neither limits nor a pause. The waiting is that of its long polls: ref:client#4, ref:features#3.5.
+Sources: Apache RocketMQ has neither these limits nor a pause. A consumer waits in the same way as in Apache's long polling: ref:client#4,
+ref:features#3.5.
 
 **Not promised**:
 
-- The rate at which handlers run. A consumer still works on the messages that it has fetched before.
-- One rate for a group whose members read at the master and at a slave at once, because some cannot reach the master.
-- That a slave which has not yet copied its master's groups knows their limits.
+- The rate at which the application's message handlers run. A consumer still processes the messages that it has already fetched.
+- That a consumer group stays within one common limit while some of its consumers read from the master, and others read from a slave because
+  they cannot reach the master.
+- That a slave knows the limits of the consumer groups before it has copied the list of consumer groups from its master.
 """
 
 from __future__ import annotations
@@ -85,7 +88,7 @@ class RateMeasured(FeatureEvent):
 
 
 class Budgets:
-    """Model: what each limit has allowed since it was set, and what was used of that."""
+    """Model: how many messages each rate limit has allowed since it was set, and how many of them were used."""
 
     def __init__(self, history: History) -> None:
         self.limits = {each.name: each for each in history.events if isinstance(each, RateSet)}
@@ -115,12 +118,14 @@ def received(history: History) -> Iterator[LimitedReceived]:
 
 @clause(
     "P-RATE-1",
-    "A limited group gets no more than its rate and a tenth from a broker group: by pull or by pop, also after a restart or a failover. "
-    "Exception: a burst may take 2 s more, and each restart or new master among its brokers allows one more. Unused credit counts only "
-    "during a fault, and for 45 s after it or after such a start.",
+    "A consumer group with a rate limit receives at most 110% of that rate from one broker group. This holds for pull and pop "
+    "consumption, and also after a restart or a failover. Exception: the consumer group may receive one burst on top of the rate, with as "
+    "many messages as the limit allows in 2 s, and one more such burst each time a broker of that broker group restarts or becomes the "
+    "master. A part of the rate that the consumer group did not use may be used later, but only during a fault, for 45 s after a fault, "
+    "and for 45 s after a broker of that broker group restarts or becomes the master.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
-    upstream="has no limits",
+    upstream="has no such rate limits",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -132,10 +137,10 @@ def at_most_the_rate(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-2",
-    "No broker gives a paused group a message, also after a restart or a failover.",
+    "No broker delivers a message to a paused consumer group, not even after a restart or a failover.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
-    upstream="has no pause",
+    upstream="cannot pause a consumer group",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -148,12 +153,13 @@ def nothing_while_paused(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-3",
-    "A limited topic takes no send while it has more than its rate and a tenth at a broker group. A batch counts by its messages. "
-    "Bursts and unused credit count as in P-RATE-1. Exception: until a batch above the rate is paid for, single messages pass at half "
-    "the rate, and add to the debt.",
+    "A broker group accepts no send to a topic with a rate limit while the topic's sends at that broker group exceed 110% of that rate. "
+    "Each message of a batch counts. The exceptions of P-RATE-1 for bursts and for an unused part of the rate apply here too. Exception: "
+    "after a batch with more messages than the limit allows in one second, the broker still accepts single messages at half the rate "
+    "until enough time has passed to make up for the batch; these single messages count against the limit too, and so extend that time.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
-    upstream="has no limits",
+    upstream="has no such rate limits",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -173,11 +179,12 @@ def sends_within_the_rate(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-4",
-    "A limited group with a backlog gets at least nine tenths of its rate, once the faults and its pause have ended.",
+    "A consumer group that has a rate limit and a backlog receives at least 90% of that rate, once the faults have ended and the group is "
+    "not paused any more.",
     source=SOURCE,
     kind="eventually",
     mutants=("a_turn_waits_for_the_deadline",),
-    upstream="has no limits",
+    upstream="has no such rate limits",
     modes=FEATURE_MODES,
     visible="client",
 )

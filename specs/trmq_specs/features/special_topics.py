@@ -1,16 +1,17 @@
 """# Static and batch topics
 
-In these topics a queue offset is not the number of a record. A queue of a static topic is a chain of parts, and it moves between broker
-groups. A batch topic stores several messages in one record. A consumer must notice neither: it gets each message at the offset that the
-producer was told, and its commit holds wherever it points.
+In an ordinary topic, a queue offset counts the records of one queue at one broker group. In static topics and batch topics, it does not. A
+queue of a *static topic* can move from one broker group to another (a *remapping*), so the queue is a chain of parts that different broker
+groups store. A *batch topic* stores several messages in one record. A consumer must not notice either difference. It receives each message
+at the offset that the broker reported to the producer, and its committed offset stays valid wherever in the queue it points.
 
 Sources: ref:features#6; `TopicQueueMappingManager`, `MQAdminUtils#remappingStaticTopic`, `BatchConsumeQueue`.
 
 **Not promised**:
 
-- An offset for a message that was sent during a remapping. Its answer may say -1.
-- That no message comes twice around a fault or a remapping.
-- Anything after an operator has promoted a slave that lacks a finished step of a remapping.
+- That the producer learns the queue offset of a message that it sends during a remapping. The answer may contain the offset -1.
+- That consumers receive each message only once around the time of a fault or a remapping.
+- Anything after an operator has promoted a slave to master, if that slave had not copied a finished step of a remapping.
 """
 
 from __future__ import annotations
@@ -57,7 +58,8 @@ class GroupReturned(FeatureEvent):
 
 
 class Places:
-    """Model: what each group must read, and where it has read each message before it returned."""
+    """Model: the messages that each consumer group must receive, and the offsets at which the group received each message before its
+    consumer was restarted."""
 
     def __init__(self, events: tuple[Event, ...]) -> None:
         told = [each for each in events if isinstance(each, PlaceTold)]
@@ -76,11 +78,12 @@ class Places:
 
 @clause(
     "P-SPT-1",
-    "A group gets every acknowledged message of a static or batch topic that its filter selects, within 60 s after the last fault.",
+    "A consumer group receives every acknowledged message of a static topic or a batch topic that matches the group's filter, within 60 s "
+    "after the last fault.",
     source=SPECIAL,
     kind="eventually",
     mutants=("a_part_ends_one_message_early", "a_batch_has_the_tag_of_its_record"),
-    upstream="a tag filter hides the messages of an inner batch",
+    upstream="a tag filter hides the messages of an inner batch (a batch that is stored as one record)",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -91,8 +94,9 @@ def every_message(history: History) -> Witnesses:
 
 @clause(
     "P-SPT-2",
-    "A group that gets such a message gets it in the queue and at the offset that the answer to its send has named. Exception: that "
-    "answer named no offset, as during a remapping.",
+    "If a consumer group receives a message of a static topic or a batch topic, it receives the message in the queue and at the offset "
+    "that the broker reported in its answer to the send. Exception: the answer to the send contained no offset, as can happen while a "
+    "static topic's queue moves to another broker group (a remapping).",
     source=SPECIAL,
     mutants=("a_send_names_the_physical_offset",),
     modes=FEATURE_MODES,
@@ -107,7 +111,8 @@ def at_the_told_place(history: History) -> Witnesses:
 
 @clause(
     "P-SPT-3",
-    "A group that has consumed these topics to their ends and has left in order gets no message again when it returns.",
+    "If a consumer group has consumed static topics and batch topics to their ends, and its consumer has shut down cleanly, the group "
+    "receives no message a second time when a consumer starts again.",
     source=SPECIAL,
     mutants=("the_oldest_part_has_the_groups_offset",),
     modes=FEATURE_MODES,

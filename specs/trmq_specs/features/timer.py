@@ -1,18 +1,21 @@
-"""# Timers
+"""# Scheduled messages (timers)
 
-A producer names any delay or time for a message. The broker stores the message at once, and consumers get it when that time has come. Until
-a second before that, the producer can recall it.
+A producer can give a message any delay, or any delivery time. The broker stores this *scheduled message* (Apache also calls it a timer
+message) at once, and consumers receive it when its time has come. Until one second before that time, the producer can *recall* (cancel) the
+message.
 
-A *term* is the time for which one broker process is the master without a break. The next master continues the group's clock.
-In a group of several brokers, setting a wall clock shortens no delay. A single broker takes a step ahead for a pause of its machine.
+On this page, a *term* is a period during which one broker process is the master without a break. A broker group measures time with a clock
+of its own, and the next master continues that clock. In a broker group with several brokers, setting a machine's wall clock shortens no
+delay. But if the group has only one broker, that broker cannot tell a wall clock that was set forward from a pause of its machine, and
+counts the jump as time that has passed.
 
 Sources: ref:features#2.1 to #2.4.
 
 **Not promised**:
 
-- The time of a message that waits across a power cut, if most wall clocks of its broker group are wrong.
-- That a successful recall means that there was such a message.
-- An order between timer messages and other messages.
+- That the delivery time is correct for a message that waits during a power loss, if most wall clocks of its broker group are wrong.
+- That a successful answer to a recall means that the recalled message existed.
+- Any order between scheduled messages and other messages.
 """
 
 from __future__ import annotations
@@ -95,7 +98,7 @@ class TimersSettled(FeatureEvent):
 
 
 class Timers:
-    """Model: what was asked for each message, and what consumers got."""
+    """Model: for each scheduled message, its requested delivery time, whether it was recalled, and whether consumers received it."""
 
     def __init__(self) -> None:
         self.sent: dict[str, TimerSent] = {}
@@ -137,13 +140,14 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 
 @clause(
     "P-TMR-1",
-    "No consumer gets a timer message before its time. Exception: while it waited, its term ended and a machine of its broker group "
-    "rebooted, and most wall clocks of the group were wrong in the 35 s up to the send, or after that reboot and before the group "
-    "had run for 125 s without a fault. Or the wall clock of a single broker was set while it waited, or in the 35 s before.",
+    "No consumer receives a scheduled message before its delivery time. Exceptions: while the message waited, the master changed or "
+    "restarted and a machine of the broker group rebooted, and in addition most wall clocks of that group were wrong, either in the 35 s "
+    "up to the send, or after that reboot and before the group had run for 125 s without a fault; or the broker group has only one "
+    "broker, and that broker's wall clock was set while the message waited, or in the 35 s before the send.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
-    upstream="after the clock was set it delivers early",
+    upstream="delivers the message early after the clock was set",
 )
 def never_early(history: History) -> Witnesses:
     for event, timers in replay(history):
@@ -156,13 +160,13 @@ def never_early(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-2",
-    "Without faults, a waiting consumer gets a timer message within half a second of its time. Exception: it may take a second more if "
-    "it was sent within 95 s after most wall clocks of a broker group were wrong.",
+    "If there are no faults, a waiting consumer receives a scheduled message within half a second after its delivery time. Exception: the "
+    "delivery may take one second more if the message was sent within 95 s after most wall clocks of a broker group were wrong.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,
     mutants=("timer_worker_sleeps_too_long",),
-    upstream="up to 1.1 s late",
+    upstream="delivers the message up to 1.1 s late",
 )
 def punctual(history: History) -> Witnesses:
     faults = Faults.of(history)
@@ -175,12 +179,13 @@ def punctual(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-3",
-    "Every acknowledged timer message is delivered despite crashes and failovers, unless its producer has tried to recall it.",
+    "Every acknowledged scheduled message is delivered, even after crashes and failovers, unless its producer has tried to recall "
+    "(cancel) it.",
     source=RESTART,
     kind="eventually",
     modes=FEATURE_MODES,
     mutants=("timer_progress_skips_the_pending", "a_recalled_key_stays_in_the_window"),
-    upstream="drops a message after three failed attempts to store its copy",
+    upstream="drops a due message after three failed attempts to copy it to its topic",
 )
 def none_is_lost(history: History) -> Witnesses:
     for event, timers in replay(history):
@@ -190,12 +195,13 @@ def none_is_lost(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-4",
-    "No consumer gets a message whose recall was acknowledged. Exception: a reboot with wrong clocks between its send and its recall "
-    "(P-TMR-1).",
+    "If the broker has acknowledged the recall (cancellation) of a scheduled message, no consumer receives that message. Exception: "
+    "between the send and the recall, a machine of the broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the "
+    "exact conditions).",
     source=RECALL,
     modes=FEATURE_MODES,
     mutants=("recall_is_not_rolled",),
-    upstream="a recall may lose the race with the delivery",
+    upstream="may still deliver a recalled message, if the delivery is faster than the recall",
 )
 def recalled_stays_away(history: History) -> Witnesses:
     for event, timers in replay(history):
@@ -205,11 +211,12 @@ def recalled_stays_away(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-5",
-    "The topic has each timer message once. At the end of a term, at most the last batch of deliveries is repeated.",
+    "The broker copies each scheduled message to its topic once, when the message is due. Each time the master changes or restarts, at "
+    "most the last batch of these copies is written a second time.",
     source=RESTART,
     modes=FEATURE_MODES,
     mutants=("timer_progress_is_forgotten",),
-    upstream="repeats the deliveries of some seconds",
+    upstream="repeats the deliveries of the last few seconds",
 )
 def delivered_once(history: History) -> Witnesses:
     for event in history.events:
@@ -227,8 +234,9 @@ def delivered_once(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-6",
-    "While no wall clock was wrong, the number of pending timers that a master reports includes each acknowledged one that is not due, "
-    "unless its producer has tried to recall it. This holds once the master's count is complete.",
+    "The number of pending scheduled messages that a master reports includes each acknowledged scheduled message that is not yet due, "
+    "unless its producer has tried to recall (cancel) it. This holds once the master has finished counting these messages, and as long as "
+    "no wall clock has been wrong.",
     source=RESTART,
     modes=("single", "async-pair"),
     mutants=("the_census_lacks_a_block_of_timers",),

@@ -1,17 +1,21 @@
 """# Retention of one topic
 
-All topics of a broker share one log, and its files expire together. A topic may have a rule of its own: a time (`reserve.time`), and
-consumer groups that must have read a message (`reserve.until.read`). The rule keeps files that would expire, and hides messages whose time
-is over. A purge hides all messages that a topic has. Neither changes the offset of another message.
+All topics of a broker share one commit log, so a file of the commit log expires for all topics together. A topic may also have a retention
+rule of its own. The rule can set a retention time (`reserve.time`), and can list consumer groups that must have read a message before it is
+removed (`reserve.until.read`). Under such a rule, the broker keeps files that would otherwise expire, and hides the topic's messages whose
+retention time is over. A *purge* hides all messages that a topic has at that moment. Neither a rule nor a purge changes the offset of any
+other message.
 
-Sources: ref:features#6; `TopicAttributes`. Apache's broker applies `reserve.time` only in its tiered store, and has no purge.
+Sources: ref:features#6; `TopicAttributes`. Apache's broker applies `reserve.time` only in its tiered store, and cannot purge a topic.
 
 **Not promised**:
 
 - That a message is kept when the master's disk is too full.
-- That a message is hidden at a certain time. The master looks in steps of five minutes to an hour, and when the rule changes.
-- That a slave hides what it has not heard of, or a master that does not know of its successor.
-- That a purge without a positive answer has hidden anything, or nothing.
+- That an expired message is hidden at an exact time. The master looks for expired messages at intervals of five minutes to an hour, and
+  when the topic's rule changes.
+- That a slave hides messages before it has learned that its master hides them. The same applies to an old master that does not know that it
+  has been replaced.
+- Whether a purge has hidden any messages, if the broker did not answer the purge with success. It may have hidden them or not.
 """
 
 from __future__ import annotations
@@ -99,7 +103,7 @@ class TopicListed(FeatureEvent):
 
 
 class Shelf:
-    """Model: the acknowledged messages, and the facts that allow a broker to drop one."""
+    """Model: the acknowledged messages, and the facts that allow a broker to remove a message: rules, reads and purges."""
 
     def __init__(self) -> None:
         self.sent: list[KeptSent] = []
@@ -159,11 +163,13 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
 
 @clause(
     "P-KEEP-1",
-    "While the disk has room, a message stays readable until the groups that its topic names have read it, unless it is purged. "
-    "Exception: until its group has settled after a fault, a broker may omit it, but its queue does not begin beyond it.",
+    "As long as the disk has free space, a message stays readable until the consumer groups in its topic's reserve.until.read have read "
+    "it, unless the topic is purged. Exception: after a fault, a broker may leave the message out of its answers until the broker group "
+    "has settled (it is complete again, and has had no fault for the topic's retention time); even then, the first offset of the queue is "
+    "not beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
-    upstream="has no such attribute",
+    upstream="has no such topic attribute",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -176,11 +182,13 @@ def unread_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-2",
-    "While the disk has room, a message stays readable for its topic's time, unless its send began before a purge of that topic ended. "
-    "Exception: until its group has settled after a fault, a broker may omit it, but its queue does not begin beyond it.",
+    "As long as the disk has free space, a message stays readable for its topic's retention time, unless the message's send began before "
+    "a purge of that topic ended. Exception: after a fault, a broker may leave the message out of its answers until the broker group has "
+    "settled (it is complete again, and has had no fault for the topic's retention time); even then, the first offset of the queue is not "
+    "beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
-    upstream="only with the tiered store",
+    upstream="has a retention time for one topic only with the tiered store",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -193,10 +201,11 @@ def young_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-3",
-    "After a purge is confirmed, no pull and no query by key gets a message that was acknowledged before it, also after a failover.",
+    "After the broker has confirmed the purge of a topic, no pull and no query by key returns a message of that topic that was "
+    "acknowledged before the purge. This also holds after a failover.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_a_purge", "a_query_finds_hidden_messages"),
-    upstream="has no purge",
+    upstream="cannot purge a topic",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -209,11 +218,13 @@ def purged_is_gone(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-4",
-    "A message that has expired while its broker group was whole is never delivered again, also not by a slave or after a failover. "
-    "Exception: a slave may show one whose file the master had deleted before the topic got its first rule, until it deletes its own.",
+    "If a message has expired (the broker has hidden it because its topic's retention time was over) while no broker of its broker group "
+    "was missing, the message is never delivered again. This also holds for a slave, and after a failover. Exception: if the master had "
+    "deleted the message's commit log file before the topic got its first retention rule, a slave may still return the message until it "
+    "deletes its own copy of that file.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_an_expiry",),
-    upstream="only with the tiered store",
+    upstream="has a retention time for one topic only with the tiered store",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -229,13 +240,15 @@ def expired_is_gone(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-5",
-    "Ten seconds after a topic without named groups gets a time, a whole group hides the messages that were older than that. Store times "
-    "stand still after a clock is set back. So a message may count as a minute younger if most wall clocks of its group were wrong in the "
-    "95 s up to its send. A slave has the exception of P-KEEP-4.",
+    "Ten seconds after a topic is given a retention time, the brokers hide the topic's messages that were already older than that "
+    "retention time. This holds if the topic lists no consumer groups in reserve.until.read, and no broker of the broker group is "
+    "missing. After a clock is set back, the store times of new messages stop advancing for a while. So a message may count as one minute "
+    "younger than it is, if most wall clocks of its broker group were wrong in the 95 s up to its send. For a slave, the exception of "
+    "P-KEEP-4 applies here too.",
     source=ATTRIBUTES,
     kind="eventually",
     mutants=("a_new_time_waits_for_the_next_step",),
-    upstream="only with the tiered store",
+    upstream="has a retention time for one topic only with the tiered store",
     modes=FEATURE_MODES,
     visible="client",
 )

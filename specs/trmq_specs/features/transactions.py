@@ -1,20 +1,27 @@
 """# Transactions
 
-A producer sends a half message, does its own work, and then commits or rolls back (ref:features#1). Consumers get the message only after a
-commit. If the broker hears no outcome, it asks a producer of the group, and asks again until it has one or has reached its limit.
+A producer sends a half message (a message that consumers cannot see yet), runs its own local transaction, and then commits or rolls back
+the message (ref:features#1). Consumers receive the message only after a commit. If the broker gets neither a commit nor a rollback, it asks
+a producer of the same producer group for the outcome. This request is called a *check*. The broker repeats the check until it gets an
+outcome, or has reached its maximum number of checks.
 
-A transaction ends once, whatever is repeated or lost: the producer's commit, the answer to a check, or the end of the broker's log.
+A transaction ends only once, even if the producer's commit or the answer to a check is repeated or lost, and even if the end of the
+broker's commit log is lost.
 
 Other sources: `EndTransactionProcessor`, `TransactionalMessageServiceImpl`.
 
 **Not promised**:
 
-- That a half message is stored once. After a retry of its send there may be two, and both commit, unless the broker has a window.
-- That a consumer is given the committed message only once, or that a delayed one is stored only once after a crash (P-DUP-R4).
-- Anything for a half message that was not answered SEND_OK, or that a fault has removed from every log.
-- The delivery of a transaction whose producers gave no outcome in transactionCheckMax checks, or were away for fileReservedTime.
-- An order between transactions, other than that of their commits at the broker.
-- P-TXN-3 for a commit that a crash has parted from its op record, if the broker has no key index.
+- That a half message is stored only once. If the producer retries its send, the broker may store two half messages and commit both, unless
+  the broker's duplicate window (its list of recent message ids) is turned on.
+- That a consumer receives the committed message only once, or that a committed message with a delay is stored only once after a crash
+  (P-DUP-R4).
+- Anything for a half message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of every broker.
+- That the message of a transaction is delivered if its producers gave no outcome in transactionCheckMax checks, or were disconnected for
+  fileReservedTime.
+- Any order between transactions, other than the order in which the broker commits them.
+- That a committed message reaches its topic at most once (P-TXN-3), if the broker has no key index and a crash has separated the committed
+  message from its op record. The op record marks the half message as finished.
 """
 
 from __future__ import annotations
@@ -126,7 +133,7 @@ class TransactionsCounted(FeatureEvent):
 
 
 class OpenTransactions:
-    """Model: the transactions that are open, and the checks that they have got."""
+    """Model: the transactions that have no outcome yet, and the checks that the broker has sent for each of them."""
 
     def __init__(self) -> None:
         self.began: dict[str, TransactionBegan] = {}
@@ -185,7 +192,7 @@ def checking(history: History) -> Iterator[tuple[object, OpenTransactions]]:
 
 
 class Outcomes:
-    """Model: the work that is committed, and where consumers have found each half message."""
+    """Model: the local transactions that producers have committed, and the queue offsets at which consumers received each message."""
 
     def __init__(self) -> None:
         self.committed: dict[str, WorkDone] = {}
@@ -208,7 +215,8 @@ def steps(history: History) -> Iterator[tuple[object, Outcomes]]:
 
 @clause(
     "P-TXN-1",
-    "No consumer gets the message of a transaction before its producer has committed its own work, or after a rollback.",
+    "No consumer receives the message of a transaction before the producer has committed its local transaction. No consumer receives it "
+    "after a rollback.",
     source=SOURCE,
     mutants=("a_rollback_delivers",),
     modes=FEATURE_MODES,
@@ -220,8 +228,9 @@ def only_committed(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-2",
-    "Consumers get the message of every transaction whose work was committed, also if the broker never heard the commit. With checks "
-    "every 2 s, they have it within 180 s after the faults have ended.",
+    "If a producer has committed its local transaction, consumers receive the transaction's message, even if the producer's commit "
+    "request never reached the broker. If the broker checks open transactions every 2 s, consumers have the message within 180 s after "
+    "the faults have ended.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_half_offset_passes_open_transactions",),
@@ -238,10 +247,11 @@ def none_is_left_open(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-3",
-    "A half message without a delay reaches its topic at most once, despite repeated commits, checks, crashes and failovers.",
+    "The half message of a transaction reaches its topic at most once, if the message has no delay. This holds in spite of repeated "
+    "commits, checks (the broker's requests for the outcome), crashes and failovers.",
     source=SOURCE,
     mutants=("a_second_commit_is_stored", "a_new_master_forgets_the_ends"),
-    upstream="stores it again for each commit (ref:features#T3, #T4, #T6)",
+    upstream="stores the message again for each commit (ref:features#T3, #T4, #T6)",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -253,11 +263,12 @@ def once(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-4",
-    "The delay of a half message begins no earlier than its commit. Exception: it waited across a reboot with wrong clocks, or the clock "
-    "of a single broker was set (P-TMR-1).",
+    "If the half message of a transaction has a delay, that delay begins no earlier than the commit. Exceptions: while the message "
+    "waited, a machine of its broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the exact conditions); or the "
+    "broker group has only one broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
     source=SOURCE,
     mutants=("a_commit_drops_the_delay",),
-    upstream="loses the message (ref:features#T2)",
+    upstream="loses a half message that has a delay (ref:features#T2)",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -272,10 +283,11 @@ def delayed_from_the_commit(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-5",
-    "Without a fault, the first check of an open transaction comes after transactionTimeOut, or after the wait that its message names. The "
-    "next ones come every transactionCheckInterval, until a producer has told the outcome. No check is early. A check is at most a "
-    "second late, and the first one at most transactionTimeOut more. Exception: when the producers connect, or the broker restarts, the "
-    "wait may begin again, and last at least a check interval.",
+    "If there is no fault, the broker first checks an open transaction (asks a producer for the outcome) after transactionTimeOut, or "
+    "after the waiting time that is set in the message. Further checks follow every transactionCheckInterval, until a producer has "
+    "reported the outcome. No check comes early. A check comes at most one second late; the first check may come up to transactionTimeOut "
+    "later than that. Exception: when the producers connect or the broker restarts, the wait for the next check may begin again, and may "
+    "then last at least one transactionCheckInterval.",
     source=SOURCE,
     mutants=("the_first_check_does_not_wait",),
     upstream="not compared",
@@ -294,11 +306,13 @@ def checks_come_at_their_times(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-6",
-    "A transaction gets at most transactionCheckMax checks, also across restarts. The broker discards it only after that many, or when "
-    "fileReservedTime has passed and its producers were away. A check that was under way when they left counts too. An operator's "
-    "resume begins the count anew. If the producers stay away that long, and for the time of all checks, the discard is at most two "
-    "check intervals and the wait for a first check late. A restart may begin that time again. This is judged only across clean restarts "
-    "and kills.",
+    "The broker checks a transaction (asks a producer for the outcome) at most transactionCheckMax times, also across restarts. The "
+    "broker discards the transaction only after that many checks, or when fileReservedTime has passed and the transaction's producers "
+    "were disconnected. A check that was on its way when the producers disconnected counts as a check too. If an operator resumes a "
+    "discarded transaction, the count of its checks begins again. If the producers stay disconnected for fileReservedTime, and also for "
+    "as long as all checks would take, the broker discards the transaction. That discard is late by at most two check intervals plus the "
+    "wait for a first check. A restart of the broker may begin this waiting time again. The tests check this clause only across clean "
+    "restarts and kills of the broker process.",
     source=SOURCE,
     mutants=("an_absence_discards_at_once",),
     upstream="not compared",
@@ -323,7 +337,8 @@ def discarded_only_after_its_checks(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-7",
-    "Without a fault, the number of open transactions that a master reports is that of its half messages without an outcome or a discard.",
+    "If there is no fault, the number of open transactions that a master reports equals the number of its half messages that are not yet "
+    "committed, rolled back or discarded.",
     source=SOURCE,
     mutants=("ended_transactions_are_counted",),
     upstream="reports no such number",

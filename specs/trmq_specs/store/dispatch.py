@@ -1,19 +1,20 @@
-"""# Dispatch: queues are built from the log
+"""# Dispatch: queues are built from the commit log
 
 A broker stores and delivers messages, and a producer chooses a queue for each message (ref:articles#components). A topic has queues on
-several broker groups (ref:articles#sending). Consumers therefore read by queue. The articles do not say that all queues share one log, or
-how a queue finds its messages.
+several broker groups (ref:articles#sending). Consumers therefore read each queue separately. The cited articles do not say that all queues
+of a broker share one commit log, or how the broker finds the messages of a queue.
 
-A consume queue is an index: entry *i* points to the record with queue offset *i*. The broker builds it from the log, in order, up to the
-confirm offset. It can be deleted and rebuilt.
+A consume queue is the index of one queue: entry *i* points to the record with queue offset *i* in the commit log. The broker builds the
+consume queues by reading the commit log in order. This step is called *dispatch*. It goes only up to the *confirm offset*, the position in
+the commit log up to which consumers may read. If the consume queues are deleted, the broker can rebuild them.
 
 Other sources: `ReputMessageService` and `ConsumeQueue` of Apache RocketMQ; ref:ha-semantics#C2.
 
 **Not promised**:
 
-- That the index is durable before the log. It can always be rebuilt.
-- That the records of a queue are close together in the log.
-- That a message is readable at the moment of its acknowledgement. It is within a second (P-CQ-4).
+- That a consume queue is flushed to the disk before the commit log. The broker can always rebuild a consume queue from the commit log.
+- That the records of one queue are close together in the commit log.
+- That consumers can read a message at the moment when the broker acknowledges its send. They can read it within a second (P-CQ-4).
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ DISPATCH_BOUND_S = 1.0
 
 
 class Rebuilt:
-    """Model: the queues built from the log alone, with one entry per record at the record's queue offset."""
+    """Model: the consume queues, built from the commit log alone. Each record has one entry, at the record's queue offset."""
 
     def __init__(self, image: StoreSnapshot) -> None:
         self.entries: dict[QueueName, list[QueueEntry]] = {queue: [] for queue in image.queues}
@@ -57,7 +58,8 @@ class Rebuilt:
 
 @clause(
     "P-CQ-1",
-    "Entry i of a queue points to the record with that topic, queue and queue offset i, with its size and tags.",
+    "Entry i of a consume queue (the index of one queue) points to the record that has the same topic and queue, and the queue offset i. "
+    "The size and the tags in the entry agree with that record.",
     source=QUEUE,
     mutants=("wrong_tags",),
 )
@@ -68,7 +70,12 @@ def entries_are_true(history: History) -> Witnesses:
             yield from ((unit, rebuilt.true(queue, unit)) for unit in state.units)
 
 
-@clause("P-CQ-2", "There is exactly one entry for each record of the queue.", source=QUEUE, mutants=("dispatch_twice",))
+@clause(
+    "P-CQ-2",
+    "A consume queue (the index of one queue) has exactly one entry for each record of that queue in the commit log.",
+    source=QUEUE,
+    mutants=("dispatch_twice",),
+)
 def one_entry_each(history: History) -> Witnesses:
     for image in history.all(StoreSnapshot):
         rebuilt = Rebuilt(image)
@@ -78,7 +85,8 @@ def one_entry_each(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-3",
-    "Dispatching a part of the log again changes nothing: a record keeps the same entry across restarts.",
+    "If the broker builds the consume queue entries for a part of the commit log a second time, nothing changes: a record keeps the same "
+    "entry across restarts.",
     source=QUEUE + "#putMessagePositionInfo",
     mutants=("dispatch_twice",),
     faults=STOPS,
@@ -98,8 +106,8 @@ def dispatch_is_idempotent(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-4",
-    "At most 1 s after the last put each queue has an entry for each of its messages. After a refused put or a stop, this holds from the "
-    "queue's next put.",
+    "At most 1 s after the broker has stored its last message, each consume queue has an entry for each message of that queue. After the "
+    "broker has refused a message for a queue, or has stopped, this holds again once the broker stores the next message in that queue.",
     source="org.apache.rocketmq.store.DefaultMessageStore",
     kind="eventually",
     mutants=("dispatch_stops",),
@@ -120,7 +128,8 @@ def dispatch_catches_up(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-5",
-    "A consumer never gets a record that ends beyond the confirm offset.",
+    "A consumer never receives a record that ends beyond the confirm offset, which is the position in the commit log up to which "
+    "consumers may read.",
     source="CommitLog#getConfirmOffset",
     mutants=("dispatch_ignores_confirm",),
 )
@@ -129,7 +138,12 @@ def nothing_beyond_confirm(history: History) -> Witnesses:
         yield event, event.end <= event.confirm
 
 
-@clause("P-CQ-6", "Queues that are deleted and rebuilt from the log are the same.", source=QUEUE, mutants=("rebuild_differs",))
+@clause(
+    "P-CQ-6",
+    "If the consume queues are deleted and the broker rebuilds them from the commit log, they are the same as before.",
+    source=QUEUE,
+    mutants=("rebuild_differs",),
+)
 def rebuilt_queues_are_equal(history: History) -> Witnesses:
     last: StoreSnapshot | None = None
     removed = False
@@ -149,7 +163,8 @@ def rebuilt_queues_are_equal(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-7",
-    "Consumers see min <= max for a queue, and their messages lie between the two. Neither decreases until the broker restarts.",
+    "The minimum offset that a broker reports to consumers for a queue is never greater than the queue's maximum offset. The messages "
+    "that consumers receive lie between these two offsets. Neither offset decreases until the broker restarts.",
     source=QUEUE,
     mutants=("max_offset_back",),
 )

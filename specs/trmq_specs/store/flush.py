@@ -1,21 +1,24 @@
 """# Flushing: when a message survives a power loss
 
-A system crash or power loss loses no message or a few, depending on the flush mode (ref:articles#reliability). SYNC_FLUSH makes each
-message durable; ASYNC_FLUSH is faster (ref:articles#flush-modes).
+A crash of the operating system or a power loss destroys either no message or a few messages, depending on the flush mode
+(ref:articles#reliability). SYNC_FLUSH makes each message durable; ASYNC_FLUSH is faster (ref:articles#flush-modes). Data is *durable* if it
+is on the disk, so that it would survive a power loss.
 
-Under SYNC_FLUSH a producer gets SEND_OK only after an fsync that covers the message. Under ASYNC_FLUSH it gets SEND_OK when the message is
-in the page cache, which survives a process kill but not a power loss. Durability is observed on the disk, file names included. The store's
-own claim does not count.
+Under SYNC_FLUSH, a producer gets SEND_OK only after an fsync that covers the message. Under ASYNC_FLUSH, a producer gets SEND_OK as soon as
+the message is in the operating system's page cache. The page cache survives a kill of the broker process, but not a power loss. To decide
+what is durable, the checks on this page observe the disk, including the names of the files. They do not trust what the broker reports as
+flushed.
 
-The articles do not cover an fsync that stalls or fails, or the delay of the asynchronous flush. The sources for these are
-`GroupCommitService` and `FlushRealTimeService` of Apache RocketMQ, and ref:ha-semantics#C3.
+The cited articles do not say what happens if an fsync stalls or fails, or how long the asynchronous flush may be delayed. The sources for
+these cases are `GroupCommitService` and `FlushRealTimeService` of Apache RocketMQ, and ref:ha-semantics#C3.
 
 **Not promised**:
 
-- That the newest messages survive a power loss under ASYNC_FLUSH (P-FLUSH-5). A prefix of the log remains.
-- That FLUSH_DISK_TIMEOUT means "not stored".
-- That flushed data survives the loss of its disk.
-- The speed of either mode.
+- That the newest messages survive a power loss under ASYNC_FLUSH (P-FLUSH-5). The commit log may lose its end; the part before that
+  remains.
+- That the answer FLUSH_DISK_TIMEOUT means "not stored". The broker may have stored the message.
+- That flushed data survives if its disk is lost.
+- Any particular speed of SYNC_FLUSH or ASYNC_FLUSH.
 """
 
 from __future__ import annotations
@@ -44,8 +47,8 @@ ASYNC_BOUND_S = 0.5
 
 
 class DurableLog:
-    """Model: an append-only log with a durable offset. The bytes below that offset survive a power loss. The offset only grows, and only
-    observations of the disk move it."""
+    """Model: an append-only log with a durable offset. The bytes below the durable offset survive a power loss. This offset only grows, and
+    it moves only when the test observes on the disk that more bytes are durable."""
 
     def __init__(self) -> None:
         self.ends: dict[str, int] = {}  # message → its end, since the last start
@@ -77,7 +80,8 @@ class DurableLog:
 
 @clause(
     "P-FLUSH-1",
-    "Under SYNC_FLUSH, SEND_OK means that every byte up to the record's end is durable, and so is the file's name.",
+    "Under SYNC_FLUSH, SEND_OK means that every byte of the commit log up to the end of the message's record is durable (it would survive "
+    "a power loss). The name of the file that contains the record is durable too.",
     source=f"{EACH_IS_DURABLE}; {GROUP_COMMIT}",
     mutants=("ack_before_fsync", "sync_forgets_segment", "no_directory_sync"),
     faults=("os-crash", "power"),
@@ -94,7 +98,7 @@ def ok_means_durable(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-2",
-    "Under SYNC_FLUSH, no consumer gets a record that is not durable.",
+    "Under SYNC_FLUSH, no consumer receives a message before its record is durable (on the disk, so that it would survive a power loss).",
     source="org.apache.rocketmq.store.CommitLog#getConfirmOffset",
     mutants=("dispatch_before_fsync", "no_rewrite"),
     upstream="broken before 5.4.0",
@@ -112,7 +116,8 @@ def nothing_served_before_durable(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-3",
-    "Between restarts the flushed offset only grows. It never passes the appended bytes or the durable bytes.",
+    "The flushed offset, up to which the broker reports its commit log as flushed, never decreases until the broker restarts. The flushed "
+    "offset is never beyond the end of the appended bytes, and never beyond the end of the bytes that are really durable on the disk.",
     source="org.apache.rocketmq.store.MappedFileQueue#flush",
     mutants=("sync_forgets_segment",),
 )
@@ -135,8 +140,8 @@ def mark_only_grows(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-4",
-    "Every put gets exactly one answer within the flush timeout, unless the broker crashes first. If fsync stalls, the answer is "
-    "FLUSH_DISK_TIMEOUT.",
+    "Every request to store a message gets exactly one answer within the flush timeout, unless the broker crashes first. If the fsync "
+    "stalls, the answer is FLUSH_DISK_TIMEOUT.",
     source="org.apache.rocketmq.store.FlushDiskWatcher",
     kind="eventually",
     mutants=("flush_timeout_forgotten", "late_answer_twice"),
@@ -158,12 +163,12 @@ def everyone_is_answered(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-5",
-    "Under ASYNC_FLUSH a message is durable 0.5 s after its SEND_OK, plus the time of two fsyncs, also while further puts come. "
-    "An idle store reports its whole log as flushed.",
+    "Under ASYNC_FLUSH, a message is durable at the latest 0.5 s plus the duration of two fsyncs after its SEND_OK. This also holds while "
+    "further messages keep arriving. An idle broker reports its whole commit log as flushed.",
     source="org.apache.rocketmq.store.CommitLog$FlushRealTimeService",
     kind="eventually",
     mutants=("async_flush_never", "async_flush_waits_for_a_pause"),
-    upstream="broken: with little traffic it takes up to 10.5 s",
+    upstream="broken: with little traffic, a message may become durable only after up to 10.5 s",
 )
 def async_flush_catches_up(history: History) -> Witnesses:
     if history.sync_flush:
@@ -184,7 +189,7 @@ def async_flush_catches_up(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-6",
-    "Once an fsync has failed, no put is answered SEND_OK until the next start.",
+    "After an fsync has failed, the broker answers no send with SEND_OK until it has been restarted.",
     source="ref:design#D5: a failed fsync stops the broker",
     mutants=("retry_fsync",),
     upstream="broken: the next fsync may report success",

@@ -1,20 +1,21 @@
 """# Finding a message by key and by time
 
-The broker indexes messages by key for fast queries (ref:articles#components). A client can query a message by its unique key, by each of
-its keys and by its tag. It can also ask for the queue offset of a time.
+The broker indexes messages by key for fast queries (ref:articles#components). A client can query a message by its unique key (the message
+id, `UNIQ_KEY`), by each of its message keys, and by its tag. A client can also ask which queue offset belongs to a given time.
 
-The index stores only hashes, so it gives candidates. The broker reads each candidate and compares the key. Like the queues, the index is
-derived from the log: after a crash, the next start indexes the missing records again. There is no time index. With a correct clock, store
-times never decrease along a queue, so a binary search finds the offset.
+The key index stores only hashes of the keys, so it can only point to candidates. The broker reads each candidate message and compares its
+real key with the requested key. Like the consume queues, the key index is built from the commit log: at the first startup after a crash,
+the broker indexes the missing records again. There is no index for times. With a correct clock, the store times in a queue never decrease
+from one message to the next, so the broker finds the offset with a binary search.
 
 Other sources: `IndexService`, `IndexFile`, `ConsumeQueue#getOffsetInQueueByTime`; ref:store#2.4, #3.
 
 **Not promised**:
 
-- That a query finds a message before it is readable, or after retention has removed it.
-- An order among messages with the same time. (The newest in the log come first.)
-- More than 64 results at once.
-- The offset of a time after the wall clock was set back by more than a minute.
+- That a query finds a message before consumers can read it, or after retention has deleted it.
+- Any order by time among messages with the same store time. (The messages that are latest in the commit log are returned first.)
+- That one query returns more than 64 messages.
+- That the broker finds the right queue offset for a time, after the wall clock was set back by more than a minute.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ SECOND_MS = 1000
 
 
 class MessageList:
-    """Model: a list of messages with their topics, keys and times. A query by key or by time scans the whole list."""
+    """Model: a list of messages with their topics, keys and store times. A query by key or by time scans the whole list."""
 
     def __init__(self) -> None:
         self.there: dict[str, PutAccepted] = {}  # the messages that the store may have, by id
@@ -114,11 +115,12 @@ def collides(ask: KeyQueried, stored: MessageList) -> bool:
 
 @clause(
     "P-IDX-1",
-    "A query by key returns only messages with that topic and key from the requested time range (to the second). It returns the newest "
-    "first, at most the requested number, and at most 64.",
+    "A query by key returns only messages that have the requested topic and key, and were stored in the requested time range (with a "
+    "precision of one second). The query returns the newest messages first. It returns at most the requested number of messages, and "
+    "never more than 64.",
     source=ARTICLE,
     mutants=("index_wrong_topic", "collision_is_shown", "time_is_ignored", "gives_without_end", "oldest_come_first"),
-    upstream="hash collisions are returned, and the client has to filter them",
+    upstream="also returns messages whose key only has the same hash, and the client has to filter them out",
 )
 def only_what_was_asked_for(history: History) -> Witnesses:
     for ask, stored in queries(history):
@@ -129,8 +131,9 @@ def only_what_was_asked_for(history: History) -> Witnesses:
 
 @clause(
     "P-IDX-2",
-    "Every acknowledged and retained message is found by each of its keys, also after a stop of any kind. A full result may omit older "
-    "messages.",
+    "A query by any key of a message finds that message, if the broker has acknowledged the message and retention has not deleted it. "
+    "This also holds after any kind of stop and a restart. If a result already has the maximum number of messages, older messages may be "
+    "missing from it.",
     source=ARTICLE,
     faults=STOPS,
     mutants=("index_is_not_rebuilt", "one_file_is_asked", "last_key_is_left_out"),
@@ -143,10 +146,11 @@ def everything_is_found(history: History) -> Witnesses:
 
 @clause(
     "P-IDX-3",
-    "If two keys have the same hash, each finds its own messages: a collision adds no message and hides none.",
+    "If two message keys have the same hash, a query for either key finds the messages with that key. The hash collision adds no wrong "
+    "message to the result, and hides no message.",
     source=f"{QUERY}; ref:ha-semantics#P-IDX-3",
     mutants=("collision_hides", "collision_is_shown"),
-    upstream="broken: collisions are returned and count against the limit (ref:store#S10)",
+    upstream="broken: messages with a colliding key are returned, and count towards the maximum number of results (ref:store#S10)",
 )
 def collisions_do_not_matter(history: History) -> Witnesses:
     for ask, stored in queries(history):
@@ -156,8 +160,9 @@ def collisions_do_not_matter(history: History) -> Witnesses:
 
 @clause(
     "P-TIME-1",
-    "For a time, LOWER is the first queue offset stored then or later (or the queue's end). UPPER is the last offset stored then or "
-    "earlier (or the queue's beginning).",
+    "If a client asks for the queue offset of a time with the boundary LOWER, it gets the offset of the first message that was stored at "
+    "that time or later. If there is no such message, it gets the queue's end. With the boundary UPPER, the client gets the offset of the "
+    "last message that was stored at that time or earlier. If there is no such message, it gets the queue's beginning.",
     source="org.apache.rocketmq.store.ConsumeQueue#getOffsetInQueueByTime",
     mutants=("time_search_off_by_one", "upper_is_lower"),
     upstream="holds while the clock does not go back (ref:store#S5)",

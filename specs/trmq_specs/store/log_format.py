@@ -1,18 +1,21 @@
-"""# The log and its records
+"""# The commit log and its records
 
-A broker stores messages on disk and answers queries for them (ref:articles#components). Master and slave each have a commit log of data
-files (ref:articles#pairing), and the master stores a message at once (ref:articles#master-slave). The articles do not describe the format.
-Its sources are `CommitLog` and `MessageDecoder` of Apache RocketMQ, and ref:ha-semantics#C1.
+A broker stores messages on disk and answers queries for them (ref:articles#components). The master and the slave each have a commit log
+that consists of data files (ref:articles#pairing), and the master stores a message at once (ref:articles#master-slave). The cited articles
+do not describe the format of the commit log. The sources for the format are `CommitLog` and `MessageDecoder` of Apache RocketMQ, and
+ref:ha-semantics#C1.
 
-A broker keeps all messages in one append-only commit log, divided into segments of equal size. Each record contains its size, its physical
-offset, its queue and its queue offset. The log alone is therefore enough to rebuild the queues.
+A broker appends all messages to one commit log, which is divided into *segments*: files of equal size. Each message is one *record* of the
+commit log. A record contains its size, its log offset (its position in the commit log, which Apache calls the physical offset), its queue
+and its queue offset. So the broker can rebuild the queues from the commit log alone. A *put* is a request to the broker's message store to
+append a message.
 
 **Not promised**:
 
-- That store timestamps grow strictly.
-- That a message with an unknown outcome is in the log, or that it is not.
-- That an unanswered batch is complete after a crash. A prefix of it remains.
-- That a put refused for lack of space stays absent if the power fails before the next flush.
+- That each record has a later store time than the record before it. Two records may have the same store time.
+- Whether a message is in the commit log if its producer does not know the result of the send. The message may be there or not.
+- That a batch is complete after a crash, if the broker had not yet answered its send. Only the first messages of the batch may remain.
+- That a message which the broker refused for lack of disk space stays out of the commit log, if the power fails before the next flush.
 """
 
 from __future__ import annotations
@@ -54,7 +57,8 @@ def records(history: History) -> Iterator[tuple[StoreSnapshot, DiskRecord]]:
 
 
 class QueueCounters:
-    """Model: one counter per queue. A refused message gives its offset back. After a start, counting continues from the log."""
+    """Model: one counter for each queue, which gives out the queue offsets. If the broker refuses a message, the next message gets that
+    queue offset. After a restart, each counter continues after its queue's last record in the commit log."""
 
     def __init__(self) -> None:
         self.next: dict[object, int] = {}  # queue → its next offset
@@ -79,7 +83,8 @@ class QueueCounters:
 
 @clause(
     "P-LOG-1",
-    "Every record contains its own offset, its parts add up to its size, and it lies inside one segment.",
+    "Every record of the commit log contains its own log offset. The sizes of the record's parts add up to the record's size, and the "
+    "record lies completely inside one segment (one file of the commit log).",
     source=COMMITLOG + "#checkMessageAndReturnSize",
     mutants=("wrong_phy_offset",),
 )
@@ -91,7 +96,8 @@ def record_is_where_it_says(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-2",
-    "Every segment except the last is filled by records and one blank of at least 8 bytes that ends at the boundary.",
+    "Every segment (file) of the commit log except the last one is completely filled, first by records and then by exactly one blank. The "
+    "blank is a filler of at least 8 bytes that ends at the end of the segment.",
     source=COMMITLOG + "$DefaultAppendMessageCallback",
     mutants=("no_blank",),
 )
@@ -109,8 +115,9 @@ def segments_are_tiled(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-3",
-    "A record that was delivered, or found by a start, never changes while the broker runs or across a kill. Across a power loss this "
-    "holds for records found by a start, and under SYNC_FLUSH for delivered records.",
+    "A record never changes after the broker has delivered it to a consumer, or has found it in the commit log at startup. This holds "
+    "while the broker runs, and also after the broker process is killed. After a power loss, it holds for the records that the broker had "
+    "found at a startup, and under SYNC_FLUSH also for the delivered records.",
     source=COMMITLOG,
     mutants=("rewrite_alters",),
 )
@@ -135,7 +142,7 @@ def seen_never_changes(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-4",
-    "The offsets of a queue have no gaps: each message gets the next offset, also after a restart.",
+    "The offsets of a queue have no gaps: each message gets the next offset of its queue, also after the broker restarts.",
     source=COMMITLOG + "#asyncPutMessage",
     mutants=("queue_offset_skips",),
 )
@@ -150,7 +157,8 @@ def queue_offsets_are_dense(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-5",
-    "A refused put uses up no queue offset and leaves nothing in the log. Exception: the power fails before the next flush.",
+    "If the broker refuses to store a message, that message uses up no queue offset and leaves nothing in the commit log. Exception: if "
+    "the power fails before the next flush, the refused message may be in the commit log afterwards.",
     source=COMMITLOG + "#asyncPutMessage",
     mutants=("refused_put_keeps_offset", "no_wipe_after_refusal"),
     faults=("disk-full",),
@@ -182,8 +190,9 @@ def refusal_costs_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-6",
-    "A batch is stored contiguously, in order, with consecutive queue offsets, in one segment. A batch answered OK is complete. A crash "
-    "may leave a prefix of another one.",
+    "The broker stores the messages of a batch directly after each other, in their order, with consecutive queue offsets, and in one "
+    "segment (file) of the commit log. If the broker has answered the batch with SEND_OK, the stored batch is complete. Of any other "
+    "batch, a crash may leave only the first messages.",
     source=COMMITLOG + "#asyncPutMessages",
     mutants=("batch_split",),
     upstream="broken under DLedger",
@@ -206,7 +215,8 @@ def batches_are_whole(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-7",
-    "A message is at the position that its answer named, both on disk and in a lookup by that position.",
+    "A message is at the position that the broker reported in its answer to the send. The message is at that position on disk, and a "
+    "client that looks up that position gets that message.",
     source=f"{STORED}; org.apache.rocketmq.common.message.MessageDecoder#createMessageId",
     mutants=("answer_names_wrong_place",),
 )
@@ -223,7 +233,7 @@ def places_are_true(history: History) -> Witnesses:
                     yield r, (r.position, r.queue, r.queue_offset) == (put.phy_offset, put.queue, put.queue_offset)
 
 
-@clause("P-LOG-8", "Every stored record carries the CRC of its body.", source=COMMITLOG, mutants=("no_body_crc",))
+@clause("P-LOG-8", "Every stored record contains the CRC (checksum) of its message body.", source=COMMITLOG, mutants=("no_body_crc",))
 def crc_holds(history: History) -> Witnesses:
     for _, r in records(history):
         yield r, r.crc_holds

@@ -1,21 +1,24 @@
 """# Recovery: starting after any kind of stop
 
-A broker can restart after four faults: a clean close, a crash, a system crash and a power loss. They lose no message or a few, depending on
-the flush mode (ref:articles#reliability).
+A broker can restart after four kinds of stop: a clean shutdown, a crash of its process, a crash of the operating system, and a power loss.
+These stops destroy either no message or a few messages, depending on the flush mode (ref:articles#reliability).
 
-A start reads the log and decides which part is valid. After a clean close it keeps everything. After a kill it keeps all acknowledged
-records. After a power loss it keeps all durable records and a prefix of the rest. Truncated records never return. The records that a start
-serves are durable, in any flush mode. The page `loss` covers the loss of a machine or a disk.
+At startup, the broker reads its commit log and decides which part is valid. This step is called *recovery*. After a clean shutdown, the
+broker keeps all records. After a kill of its process, it keeps all acknowledged records. After a power loss, it keeps all durable records
+(those that were flushed to the disk), and the records that follow them up to some point, without a gap. Records that the broker has
+truncated never return. All records that the broker keeps and serves after recovery are durable, in any flush mode. The page `loss` covers
+the loss of a machine or a disk.
 
 Other sources: `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDirtyFiles` of Apache RocketMQ; ref:ha-semantics#C3.
 
 **Not promised**:
 
-- That the unsynced tail survives a power loss under ASYNC_FLUSH.
-- That the queue offset of a lost message is not reused.
-- The duration of a start.
-- That a store without a broker group starts by itself when it has damage in a record that was proven durable. The page `damage` says
-  what a group promises.
+- That the end of the commit log, which is not yet flushed, survives a power loss under ASYNC_FLUSH.
+- That the queue offset of a lost message stays unused. A new message may get that offset.
+- How long a startup takes.
+- That a single broker, which has no other broker to copy from, starts without an operator's help if a record is damaged that was proven
+  durable. A record is *proven durable* if the broker had flushed it and had noted that fact. The page `damage` says what is promised for a
+  broker group with several brokers.
 """
 
 from __future__ import annotations
@@ -95,7 +98,8 @@ class BacklogSeen(FeatureEvent):
 
 
 class Log:
-    """Model: the log is a list of messages, and some of them are promised. A crash keeps a prefix with all promised messages."""
+    """Model: the commit log is a list of messages, and some of these messages are promised to survive. After a crash, the list may have
+    lost its end, but it still contains all promised messages."""
 
     def __init__(self, sync_flush: bool) -> None:
         self.sync_flush = sync_flush
@@ -155,7 +159,8 @@ def ids(image: StoreSnapshot) -> list[str]:
 
 @clause(
     "P-REC-1",
-    "After a clean close the log, the queue ends and the key index are unchanged, and there is no abort marker.",
+    "After a clean shutdown and a restart, the commit log, the end offsets of the queues and the key index are unchanged. A clean "
+    "shutdown leaves no abort marker (the file that tells the next startup that the broker has crashed).",
     source=f"{NONE_LOST}; org.apache.rocketmq.store.CommitLog#recoverNormally",
     mutants=("close_forgets_tail", "abort_marker_stays", "flush_can_be_cancelled", "old_index_entries_stay"),
     faults=("close",),
@@ -172,8 +177,8 @@ def clean_close_keeps_all(history: History) -> Witnesses:
 
 @clause(
     "P-REC-2",
-    "After a process kill no acknowledged record is missing, in any flush mode. Exceptions: retention has removed it, or it or an earlier "
-    "record is damaged (P-REC-4).",
+    "After the broker process is killed and restarted, no acknowledged record is missing, in any flush mode. Exceptions: retention has "
+    "deleted the record; or the record itself or an earlier record is damaged on disk (P-REC-4).",
     source=f"{NONE_LOST}; {RECOVER}",
     mutants=("recovery_cuts_too_much",),
     faults=("kill",),
@@ -189,11 +194,13 @@ def kill_loses_nothing_acked(history: History) -> Witnesses:
 
 @clause(
     "P-REC-3",
-    "After a power loss the log is a prefix of the written log and ends at a record boundary. It holds every record that an earlier start "
-    "served, and under SYNC_FLUSH every acknowledged record. The exceptions of P-REC-2 and P-LOG-5 apply.",
+    "After a power loss, the commit log is a prefix of the log that the broker had written: only its end may be missing, and it ends at a "
+    "record boundary. The commit log still contains every record that the broker had kept and served after an earlier recovery, and under "
+    "SYNC_FLUSH also every acknowledged record. The exceptions of P-REC-2 (retention, damaged records) and P-LOG-5 (a refused message may "
+    "reappear) apply here too.",
     source=f"{NONE_LOST}; {RECOVER}",
     mutants=("ack_before_fsync", "no_directory_sync", "no_sync_on_recover", "stale_witness"),
-    upstream="the second sentence is broken (ref:store#S15)",
+    upstream="does not keep the promise in the clause's second sentence (ref:store#S15)",
     faults=("os-crash", "power"),
 )
 def power_cut_leaves_a_prefix(history: History) -> Witnesses:
@@ -212,10 +219,12 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
 
 @clause(
     "P-REC-4",
-    "A damaged record is never served, and all earlier records stay. If it was proven durable, the store opens only after a repair.",
+    "The broker never delivers a record that is damaged on disk, and it keeps all records before the damaged one. If the damaged record "
+    "was proven durable (the broker had flushed it and had noted that fact), the message store opens only after the damage is repaired.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
-    upstream="broken for header and properties (only the body has a CRC), and it does not refuse to start (ref:store#S20, #S21)",
+    upstream="broken for a record's header and properties, because only the body has a CRC; Apache's broker also starts in spite of the "
+    "damage (ref:store#S20, #S21)",
     faults=("rot", "power"),
 )
 def nothing_altered(history: History) -> Witnesses:
@@ -245,10 +254,12 @@ def nothing_altered(history: History) -> Witnesses:
 
 @clause(
     "P-REC-5",
-    "A record that a start dropped never reappears, and no data beyond the log's end looks like a record.",
+    "A record that the broker has dropped during recovery at startup never reappears. After recovery, no data beyond the end of the "
+    "commit log looks like a record.",
     source="Apache RocketMQ truncateDirtyFiles leaves the bytes",
     mutants=("no_zero_after_cut", "zeros_believed"),
-    upstream="broken: a stale record at the new tail is accepted after the next crash (ref:store#S6)",
+    upstream="broken: after the next crash, the broker accepts an old, dropped record that lies at the new end of the commit log "
+    "(ref:store#S6)",
     faults=STOPS,
 )
 def no_resurrection(history: History) -> Witnesses:
@@ -269,8 +280,9 @@ def no_resurrection(history: History) -> Witnesses:
 
 @clause(
     "P-REC-6",
-    "Recovery is idempotent: it gives the same log and queues when it is repeated, also after a crash during recovery. Exceptions: a put, "
-    "damage or retention in between, or a power loss before the recovery from a kill has finished.",
+    "Recovery at startup is idempotent: if the broker repeats it, the result is the same commit log and the same queues. This also holds "
+    "if the broker crashes during the recovery. Exceptions: between the two recoveries, a message was stored, a record was damaged, or "
+    "retention deleted data; or the broker process was killed, and the power failed before the recovery from that kill had finished.",
     source=RECOVER,
     mutants=("recovery_cuts_too_much",),
     faults=STOPS,
@@ -295,10 +307,11 @@ def recovery_is_idempotent(history: History) -> Witnesses:
 
 @clause(
     "P-REC-7",
-    "After any start each queue ends right after its last retained record, with no missing or extra entry in memory or on disk.",
+    "After every startup, each queue ends directly after its last record that is still in the commit log. The queue has no missing entry "
+    "and no extra entry, neither in memory nor on disk.",
     source="org.apache.rocketmq.store.queue.ConsumeQueueStore#recover",
     mutants=("queue_overhang",),
-    upstream="broken: the checkpoint runs ahead of the queue files (ref:store#S19)",
+    upstream="broken: the checkpoint can be ahead of what the consume queue files contain (ref:store#S19)",
     faults=STOPS,
 )
 def queues_match_log(history: History) -> Witnesses:
@@ -315,10 +328,11 @@ def queues_match_log(history: History) -> Witnesses:
 
 @clause(
     "P-REC-8",
-    "Two processes never both recover or append to one store: a process changes the store only while it holds the lock.",
+    "Two processes never recover or append to the same data directory at the same time. A process changes a data directory only while it "
+    "holds that directory's lock.",
     source="ref:design#D10",
     mutants=("lock_after_recovery",),
-    upstream="broken: the lock is taken after recovery (ref:store#S17)",
+    upstream="broken: the broker takes the lock only after recovery (ref:store#S17)",
 )
 def one_owner(history: History) -> Witnesses:
     owner: int | None = None
@@ -334,7 +348,8 @@ def one_owner(history: History) -> Witnesses:
 
 @clause(
     "P-REC-9",
-    "A crash at any call while a config file is replaced leaves the old or the new content loadable; a finished save stays.",
+    "If the broker crashes at any step while it replaces a configuration file, the next startup can load either the old or the new "
+    "content. If the broker had finished saving the file, the next startup loads the new content.",
     source="org.apache.rocketmq.common.ConfigManager#persist",
     mutants=("config_in_place",),
 )
@@ -351,11 +366,12 @@ def config_survives(history: History) -> Witnesses:
 
 @clause(
     "P-REC-10",
-    "A truncation removes exactly the records from its offset on, and they stay away after any stop. One that fails or is interrupted "
-    "leaves a prefix of the log with all records below that offset. Exception: retention has removed them.",
+    "A truncation of the commit log at an offset removes exactly the records from that offset on. The removed records do not return after "
+    "any kind of stop. If a truncation fails or is interrupted, only the end of the commit log may be missing, and all records below that "
+    "offset remain. Exception: records below that offset may be missing if retention has deleted them.",
     source="ref:design#D7; org.apache.rocketmq.store.DefaultMessageStore#truncateDirtyFiles",
     mutants=("truncation_is_not_synced",),
-    upstream="broken: the truncated tail is back after a power loss",
+    upstream="broken: the truncated records are back after a power loss",
     faults=STOPS,
 )
 def truncation_removes_the_tail(history: History) -> Witnesses:
@@ -383,7 +399,8 @@ def truncation_removes_the_tail(history: History) -> Witnesses:
 
 @clause(
     "P-REC-11",
-    "A store starts after any stop. Exceptions: a record was damaged (P-REC-4), or another process has the store (P-REC-8).",
+    "A broker's message store starts again after any kind of stop. Exceptions: a record was damaged on disk (P-REC-4); or another process "
+    "is using the data directory (P-REC-8).",
     source=NONE_LOST,
     mutants=("truncation_keeps_the_marks",),
     faults=STOPS,
@@ -406,8 +423,8 @@ def a_store_starts_again(history: History) -> Witnesses:
 
 @clause(
     "P-REC-12",
-    "While its disk works and keeps up, a store takes each valid put, and its truncations and its close succeed. It stops by itself only"
-    " after a disk call has failed.",
+    "While the disk works and is fast enough for the load, the message store accepts each valid message, and its truncations and its "
+    "shutdown succeed. The message store stops by itself only after a disk operation has failed.",
     source="ref:design#D5",
     mutants=("a_burst_reaches_the_write_limit",),
     upstream="not compared",
@@ -419,8 +436,9 @@ def a_sound_disk_serves(history: History) -> Witnesses:
 
 @clause(
     "P-REC-13",
-    "A start knows whether the last stop was clean, because the broker doubts its log after a crash. A failed sync counts as a crash. A"
-    " start that is given up does not hide the crash before it.",
+    "At startup, the broker knows whether its last stop was clean. The broker needs to know that because it does not trust its commit log "
+    "after a crash. A stop after a failed fsync counts as a crash. If a startup after a crash is abandoned, the next startup still knows "
+    "about that crash.",
     source=RECOVER,
     mutants=("a_close_hides_a_crash",),
     upstream="not compared",
@@ -433,10 +451,12 @@ def crashes_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-REC-14",
-    "A store with a quick disk writes its indexes back after a set amount of log, and after a set time at the latest. So a start after a"
-    " crash reads less than that amount again, and nothing if the store was idle for that time. Apache's checkpoint then has the store"
-    " time of the last record. Exceptions: after a truncation, the first write-back may wait for the time. After a slow write-back, the"
-    " next one may be put off in proportion to its duration, by up to 30 s. With the default time, that begins at a duration of 25 ms.",
+    "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount, and "
+    "at the latest after a set interval. So after a crash, the broker reads less than that amount of the commit log again at startup, and "
+    "nothing if it had been idle for that interval. After such an idle interval, the checkpoint file in Apache's format contains the "
+    "store time of the last record. Exceptions: after a truncation of the commit log, the first write-back may wait for the interval, "
+    "even if the log has grown by the set amount; or after a slow write-back, the broker may postpone the next write-back by up to 30 s, "
+    "in proportion to the duration of the slow one (with the default interval, this begins when a write-back takes 25 ms).",
     source="ref:store#5",
     kind="eventually",
     mutants=("the_write_back_ignores_the_amount",),

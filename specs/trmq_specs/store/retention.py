@@ -1,31 +1,36 @@
 """# Retention and full disks
 
-A log that only grows fills any disk. The broker therefore keeps messages for `fileReservedTime` (72 hours) and then deletes whole segments,
-oldest first. It does so in the hour `deleteWhen`, or at any hour while disk usage is above `diskMaxUsedSpaceRatio`. The newest segment
-always stays. A segment expires by the age of its *messages*, not by the file's modification time.
+A commit log that only grows would fill any disk. The broker therefore keeps messages for `fileReservedTime` (72 hours), and then deletes
+whole *segments* (the files of the commit log), oldest first. The broker deletes them during the hour of the day that is set in
+`deleteWhen`, or at any hour while disk usage is above `diskMaxUsedSpaceRatio`. It never deletes the newest segment. A segment expires by
+the age of its *messages*, not by the file's modification time.
 
-Above `diskSpaceCleanForciblyRatio` the broker deletes the oldest segments even before they expire, because a running broker is worth more
-than its oldest messages. Above `diskSpaceWarningLevelRatio` it refuses puts with a definite error, and producers use another broker.
-Consumers keep reading. A slave deletes only the segments that its master has deleted, and stops copying when its disk is full. A master
-first copies the pending timers out of a segment. Each deletion of unexpired or unread messages is logged.
+If disk usage is above `diskSpaceCleanForciblyRatio`, the broker deletes the oldest segments even before they expire, because it is more
+important that the broker keeps running than that it keeps its oldest messages. If disk usage is above `diskSpaceWarningLevelRatio`, the
+broker refuses sends with an error which makes clear that the message was not stored, and producers use another broker. Consumers can still
+read. A slave deletes only the segments that its master has deleted, and stops copying when its own disk is full. Before a master deletes a
+segment, it copies the scheduled messages that still wait in that segment. The broker logs each deletion of messages that have not expired
+or were not read.
 
-Setting the wall clock forward does not age a message: earlier messages count by the earlier clock, also after a restart. Only the broker's
-running time ages a message, because only the wall clock could measure the rest. Unless the disk is too full, the broker keeps data until a
-slave that is about to copy it has done so, and a delayed message until it is delivered.
+Setting the wall clock forward does not make a message older: the broker measures the age of earlier messages by the clock as it was before
+the change, also after a restart. A message ages only while the broker runs, because the broker could measure its own downtime only with the
+wall clock. Unless the disk is too full, the broker keeps data that a slave is about to copy until the slave has copied it, and keeps a
+delayed message until it is delivered.
 
-The articles do not cover retention; their promises end when it removes a message. The sources are `CleanCommitLogService` and
-`CleanConsumeQueueService` of Apache RocketMQ, and ref:store#8: "It never deletes the last segment, and it stops at the first segment that
-has not expired."
+This specification is based on four articles about RocketMQ. The articles do not cover retention; their promises for a message end when
+retention deletes it. The sources for this page are `CleanCommitLogService` and `CleanConsumeQueueService` of Apache RocketMQ, and
+ref:store#8: "It never deletes the last segment, and it stops at the first segment that has not expired."
 
 **Not promised**:
 
-- That an expired message is gone at a certain time. Its segment waits for the hour, for its other messages, for a newer segment, and
-  additionally for the broker's downtime.
-- That a message is kept for the whole time when the master's disk is too full.
-- That a timer is kept, if its master refuses sends and cannot copy it for a minute.
-- That a slave keeps its oldest segment, after a minute without a master and without room for an election.
-- That an expired message is readable, or that it is not.
-- That disk usage stays below the limits.
+- That an expired message is deleted at a certain time. The broker deletes the message's segment only in the hour `deleteWhen`, after the
+  segment's other messages have expired, and when a newer segment exists. Any downtime of the broker delays the deletion further.
+- That a message is kept for the whole retention time if the master's disk is too full.
+- That a waiting scheduled message is kept, if its master refuses sends because of a full disk, and for one minute cannot copy the message
+  out of an old segment.
+- That a slave keeps its oldest segment, if for one minute it has had no master and not enough free disk space to take part in an election.
+- Whether an expired message can still be read. It may be readable or not.
+- That disk usage stays below the configured limits.
 """
 
 from __future__ import annotations
@@ -40,7 +45,8 @@ QUEUES = "org.apache.rocketmq.store.DefaultMessageStore$CleanConsumeQueueService
 
 
 class Segments:
-    """Model: a list of segments with their messages. Puts append at the end, and retention removes from the front."""
+    """Model: a list of segments (files of the commit log) with their messages. New messages are appended at the end of the list, and
+    retention deletes segments from its front."""
 
     def __init__(self) -> None:
         self.messages: dict[str, PutAccepted] = {}
@@ -89,8 +95,8 @@ def expired(event: RetentionRan, times: list[int]) -> bool:
 
 @clause(
     "P-CLEAN-1",
-    "Retention removes only whole segments, oldest first, and never the last. Each queue then begins at its first retained message, and a "
-    "pull below that is redirected to it.",
+    "Retention deletes only whole segments (files of the commit log), oldest first, and never the newest segment. After a deletion, each "
+    "queue begins at its first remaining message. If a consumer pulls from a lower offset, the broker redirects it to that first message.",
     source=f"{CLEANING}; {QUEUES}",
     mutants=("deletes_the_last_segment", "newest_go_first", "min_not_moved", "below_the_beginning_is_empty"),
 )
@@ -110,8 +116,9 @@ def takes_from_the_front(history: History) -> Witnesses:
 
 @clause(
     "P-CLEAN-2",
-    "While disk usage is above the limit, the broker refuses puts and serves reads. When there is space again, it accepts puts without a "
-    "restart. The usage is that of the last round of retention since the start.",
+    "While disk usage is above the limit (diskSpaceWarningLevelRatio), the broker refuses new messages but still serves reads. When there "
+    "is space again, the broker accepts new messages without a restart. The disk usage that counts is the one that the broker measured in "
+    "its latest round of retention (its periodic cleanup) since startup.",
     source="ref:ha-semantics#P-CLEAN-2; org.apache.rocketmq.store.RunningFlags#isWriteable",
     faults=("disk-full",),
     mutants=("full_disk_ignored", "full_disk_stops_readers", "full_for_good"),
@@ -136,10 +143,11 @@ def full_disk_refuses_puts_only(history: History) -> Witnesses:
 
 @clause(
     "P-CLEAN-3",
-    "No message is deleted before it expires, unless the disk is so full that the oldest segments must go.",
+    "The broker deletes no message before it expires, unless the disk is so full that the broker must delete the oldest files of the "
+    "commit log (usage above diskSpaceCleanForciblyRatio).",
     source="ref:store#8: fileReservedTime",
     mutants=("goes_an_hour_early", "any_pressure_takes_the_oldest"),
-    upstream="uses the file's modification time, so copying a store resets its age (ref:store#S23)",
+    upstream="uses the file's modification time, so copying a data directory resets the age of its messages (ref:store#S23)",
 )
 def nothing_goes_too_early(history: History) -> Witnesses:
     for event, segments in rounds(history):
@@ -149,8 +157,9 @@ def nothing_goes_too_early(history: History) -> Witnesses:
 
 @clause(
     "P-CLEAN-4",
-    "A segment is deleted once its messages and the first message of the next segment have expired. That happens in the next round in the "
-    "configured hour, or as soon as the disk is too full to wait. A round deletes at most ten.",
+    "The broker deletes a segment (a file of the commit log) once all its messages and the first message of the next segment have "
+    "expired. The deletion happens in the next round of retention (the periodic cleanup) during the hour deleteWhen, or as soon as the "
+    "disk is too full to wait for that hour (usage above diskMaxUsedSpaceRatio). One round deletes at most ten segments.",
     source="ref:store#8: deleteWhen, deleteFileBatchMax",
     kind="eventually",
     mutants=("nothing_expires", "waits_for_the_hour", "any_hour_will_do"),
