@@ -1,23 +1,27 @@
 """# Acknowledgements: the meaning of SEND_OK with slaves
 
-A SYNC_MASTER answers only after the master and the slave have written the message. An ASYNC_MASTER answers as soon as it has written the
-message itself (ref:articles#replication, #deployment-modes). A record needs `need` members that have written it, the master included. A
-slave counts once, however many connections it has. Only the bytes that its disk really holds count; under SYNC_FLUSH, only the bytes that
-would survive a power loss.
+A SYNC_MASTER answers a send only after the master and the slave have written the message. An ASYNC_MASTER answers as soon as it has written
+the message itself (ref:articles#replication, #deployment-modes). The master's settings say how many *copies* a record needs: that many
+brokers, the master included, must have written the record. A slave counts once, however many connections it has. Only the bytes that the
+slave has really written count. Under SYNC_FLUSH, only the bytes that would survive a power loss count.
 
-If the answer is lost, the producer sends to another master, and the message is stored twice (see the page `duplicates`).
+If the master's answer is lost, the producer sends the message to another master, and the message is stored twice (see the page
+`duplicates`).
 
-With no slave connected, the master stores the record as its flush mode requires and answers SLAVE_NOT_AVAILABLE. If the slaves are too
-slow, it answers FLUSH_SLAVE_TIMEOUT. With fewer than `minInSyncReplicas` members in sync, it refuses the message before it stores anything.
+If no slave is connected, a SYNC_MASTER stores the record as its flush mode requires, and answers SLAVE_NOT_AVAILABLE. If the slaves are too
+slow, the master answers FLUSH_SLAVE_TIMEOUT. If fewer than `minInSyncReplicas` brokers are in sync, the master refuses the message before
+it stores anything.
+
 Other sources: `CommitLog#calcNeedAckNums` and `GroupTransferService` of Apache RocketMQ 5.4.0.
 
 **Not promised**:
 
-- That a message with an answer other than SEND_OK is stored, or that it is not. (A refusal is definite.)
-- A timely answer while the operating system blocks the write.
-- That the master detects a plain-protocol peer that reports valid offsets but writes nothing, while a registered slave has not identified
-  itself.
-- Anything about slaves when one copy is enough (`inSyncReplicas=1`, `WAIT=false`, ASYNC_MASTER).
+- That a message is stored, or that it is not stored, if its answer is not SEND_OK. (Only a refusal is definite: a refused message is not
+  stored.)
+- That the master answers in time while the operating system blocks its write to the disk.
+- That the master detects a false slave, while one of the registered slaves has not identified itself to the master. A false slave is a peer
+  that speaks only Apache's replication protocol, and reports valid offsets but writes nothing.
+- Anything about slaves when the master's own copy is enough (`inSyncReplicas=1`, `WAIT=false`, ASYNC_MASTER).
 """
 
 from __future__ import annotations
@@ -149,8 +153,9 @@ class ServedWithoutSlave(FeatureEvent):
 
 
 class Reports:
-    """Model: the offsets that slaves reported. A record is held by its master and by each slave that reported at least its end. A slave
-    counts once, however many connections it has. A master forgets all reports when it starts or stops."""
+    """Model: the log offsets that slaves have reported to their master. A record counts as stored by the master, and by each slave that has
+    reported at least the record's end. A slave counts once, however many connections it has. A master forgets all reports when it starts or
+    stops."""
 
     def __init__(self) -> None:
         self.furthest: dict[tuple[str, str], int] = {}  # (master, slave) → the highest valid report
@@ -268,7 +273,7 @@ class ReplicaState:
 
 @dataclass
 class Write:
-    """Model: a request, the copies that it needs, and the answers that its copies justify."""
+    """Model: one request that stores records, the number of copies that it needs, and the answers that its existing copies justify."""
 
     read: WriteRead
     master: BrokerStarted
@@ -383,11 +388,12 @@ def is_in_time(ask: SendReceived, answer: SendAnswered, limit_s: float, faults: 
 
 @clause(
     "P-ACK-1",
-    "A SYNC_MASTER that needs k copies sends SEND_OK only after k-1 distinct slaves have reported at least the record's end. Exception: "
-    "WAIT=false.",
+    "If a SYNC_MASTER needs k copies of a record, it answers SEND_OK only after k-1 different slaves have reported that they have the log "
+    "at least up to the record's end. The master's own copy is one of the k. Exception: the message has the property WAIT=false, with "
+    "which the producer asks the master not to wait.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "two_connections_count_twice", "believes_any_report", "a_retry_is_answered_at_once"),
-    upstream="holds with inSyncReplicas=2; the default of 1 waits for no slave; one slave on two connections counts twice",
+    upstream="holds with inSyncReplicas=2; with the default of 1, the master waits for no slave; one slave on two connections counts twice",
     modes=SYNC_PAIR,
 )
 def reported_before_ok(history: History) -> Witnesses:
@@ -395,7 +401,12 @@ def reported_before_ok(history: History) -> Witnesses:
         yield told, board.reports.holders(told.node, told.end) >= board.need.get((told.id, told.node), 2)
 
 
-@reachable("P-ACK-2", "If one copy is enough, a master can answer SEND_OK for a record that no slave has.", source=NEED, modes=PAIRS)
+@reachable(
+    "P-ACK-2",
+    "If a master's settings require only one copy of a record (its own), the master can answer SEND_OK although no slave has the record.",
+    source=NEED,
+    modes=PAIRS,
+)
 def ok_without_slaves(history: History) -> Iterator[object]:
     has_slave = any(broker.role == "SLAVE" for broker in history.all(BrokerStarted))
     for event, board in watched(history, lambda broker: has_slave and broker.role != "SLAVE" and broker.need == 1):
@@ -408,9 +419,9 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 
 @clause(
     "P-ACK-3",
-    "A message with WAIT=false waits for neither flush nor slave, and is never answered with a timeout of either. Exception: while the "
-    "master's disk is slow, and for 10 s after that, an answer may take 10 s longer. A send that a pause of the master interrupts has no "
-    "limit.",
+    "If a message has the property WAIT=false, the master answers without waiting for the flush to disk or for a slave. The answer never "
+    "reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, an answer may "
+    "take 10 s longer. If the master's process is paused during a send, the answer to that send has no time limit.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -430,13 +441,14 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-4",
-    "A send that lacks acks is answered once, within slaveTimeout (or the flush timeout), unless its connection or its master ends first. "
-    "A slow disk and a pause count as in P-ACK-3. The record stays stored until it expires, the machine fails, the log is corrupted, or "
-    "the master becomes a slave.",
+    "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout (or the flush "
+    "timeout). No answer is required if the producer's connection ends or the master stops first. As in P-ACK-3, a slow disk extends the "
+    "time limit, and a pause of the master removes it. The record stays in the master's log until the record expires, the machine fails, "
+    "the log is corrupted, or the master becomes a slave.",
     source=TRANSFER,
     kind="eventually",
     mutants=("slave_timeout_forgotten", "late_record_dropped"),
-    upstream="the answer is delayed by earlier requests in the queue",
+    upstream="earlier waiting requests delay the answer",
     modes=SYNC_PAIR,
     faults=("pause", "cut", "link"),
 )
@@ -491,7 +503,7 @@ def everyone_is_answered(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-5",
-    "A message that was refused because too few replicas were in sync is in no log.",
+    "If a master refuses a message because too few replicas are in sync, no broker has that message in its commit log.",
     source="org.apache.rocketmq.store.CommitLog#asyncPutMessage",
     mutants=("refused_is_stored",),
     upstream="not in DLedger mode",
@@ -517,7 +529,8 @@ def refused_is_nowhere(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-6",
-    "However few slaves are in sync, SEND_OK means that at least minInSyncReplicas members have the record. Exception: WAIT=false.",
+    "SEND_OK means that at least minInSyncReplicas brokers, the master included, have the record. This is true however few slaves are in "
+    "sync. Exception: the message has the property WAIT=false.",
     source="org.apache.rocketmq.store.CommitLog#calcNeedAckNums, enableAutoInSyncReplicas",
     mutants=("lowered_to_one",),
     modes=SYNC_PAIR,
@@ -531,8 +544,8 @@ def never_below_the_minimum(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-7",
-    "A master accepts a put only if minInSyncReplicas members are in sync. A slave in sync is less than haMaxGapNotInSync behind. "
-    "Exception: WAIT=false.",
+    "A master accepts a message only if at least minInSyncReplicas brokers, the master included, are in sync. A slave is in sync if it is "
+    "less than haMaxGapNotInSync bytes behind the master. Exception: the message has the property WAIT=false.",
     source="org.apache.rocketmq.store.ha.DefaultHAService#inSyncReplicasNums",
     mutants=("gap_ignored",),
     modes=SYNC_PAIR,
@@ -566,8 +579,9 @@ def stragglers_do_not_count(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-8",
-    "When a SYNC_MASTER that needs k copies sends SEND_OK, k-1 slaves have written the record; under SYNC_FLUSH, durably. Exception: "
-    "WAIT=false.",
+    "If a SYNC_MASTER needs k copies of a record and answers SEND_OK, then k-1 slaves have written the record. Under SYNC_FLUSH, these "
+    "slaves have also flushed the record to disk. Exception: the message has the property WAIT=false, with which the producer asks the "
+    "master not to wait.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "report_before_write", "report_before_sync", "believes_any_report", "any_peer_is_a_slave"),
     upstream="broken: a slave reports the bytes in its page cache, in every flush mode",
@@ -588,9 +602,10 @@ def written_before_ok(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-9",
-    "With no slave connected, a SYNC_MASTER that needs one answers a first attempt with SLAVE_NOT_AVAILABLE at once (under SYNC_FLUSH: "
-    "after the flush), never with SEND_OK. It has 0.25 s to notice that, also after a pause. Exception: WAIT=false, a slow disk and a "
-    "pause count as in P-ACK-3.",
+    "If a SYNC_MASTER needs a slave and no slave is connected, it answers the first attempt of a send with SLAVE_NOT_AVAILABLE, never "
+    "with SEND_OK. The master answers at once, or under SYNC_FLUSH after the flush. The master may take 0.25 s to notice that no slave is "
+    "connected, also after a pause of its process. Exception: the message has the property WAIT=false. As in P-ACK-3, a slow disk extends "
+    "the time for the answer, and a send that a pause of the master interrupts is not covered.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -630,7 +645,8 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-10",
-    "SYNC_FLUSH also holds without a slave: at SLAVE_NOT_AVAILABLE the record is durable on the master.",
+    "Under SYNC_FLUSH, a master flushes a record before it answers, even if it has no slave. So when the producer gets "
+    "SLAVE_NOT_AVAILABLE, the record is durable on the master's disk.",
     source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA",
     mutants=("alone_skips_the_flush",),
     modes=SYNC_PAIR,
@@ -647,8 +663,9 @@ def alone_is_durable_all_the_same(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-11",
-    "A SYNC_MASTER that needs a slave gives consumers no record that all connected slaves lack, unless it was stored before they "
-    "connected or while none was in sync. A slave that is haMaxGapNotInSync behind delays no consumer.",
+    "If a SYNC_MASTER needs a slave's copy, it gives consumers no record that all connected slaves still lack. A record is not held back "
+    "if it was stored before these slaves connected, or while no slave was in sync. A slave that is haMaxGapNotInSync bytes or more "
+    "behind is not in sync, and delays no consumer.",
     source="ref:articles#reliability",
     mutants=("readers_run_ahead", "readers_run_ahead_when_a_slave_leaves"),
     upstream="broken: consumers get every record at once",
@@ -685,8 +702,8 @@ def nobody_reads_ahead(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-12",
-    f"After the last fault has ended, a producer that keeps sending gets SEND_OK within {RECOVERS_S:g} s, if all brokers of the group run"
-    " and none has records that the master lacks.",
+    f"After the last fault has ended, a producer that keeps sending gets SEND_OK within {RECOVERS_S:g} s. The conditions are that all "
+    "brokers of the broker group run, and that none of them has records that the master lacks.",
     source=BOTH_WROTE,
     kind="eventually",
     mutants=("no_reconnect",),
@@ -720,10 +737,11 @@ def sends_succeed_again(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-13",
-    "An answer says what its record lacks. A master reports a timeout only after that time, a missing slave only if none had reported, "
-    "and too few replicas only below minInSyncReplicas. Otherwise it reports success, and only with the flush and the copies that its "
-    "settings ask for. A popped message's ack and the retry copy of Java's consumer get an error for a timeout; the ack succeeds without "
-    "a slave.",
+    "The status in a master's answer says truthfully what the record still lacks. The master reports a timeout only after that timeout "
+    "has elapsed. It reports a missing slave only if no slave had reported its offset. It reports too few replicas only if fewer than "
+    "minInSyncReplicas brokers are in sync. In all other cases it reports success, and only after the flush and the copies that its "
+    "settings require. Two kinds of request get an error instead of a timeout status: the ack of a popped message, and the request with "
+    "which Java's consumer stores a failed message for a retry. If no slave is available, the ack of a popped message succeeds.",
     source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA, #calcNeedAckNums",
     mutants=("lowered_at_once", "a_late_ack_succeeds"),
     upstream="not compared",
@@ -737,12 +755,13 @@ def answers_are_justified(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-14",
-    "A request that stores records is answered once: within 0.25 s after all requests that were read with it have their flush and their "
-    "copies, or else at its timeout. A one-way request gets no answer.",
+    "A master answers each request that stores records exactly once. The answer comes within 0.25 s after this request, and all requests "
+    "that the master read together with it, have the required flush and copies. If these do not come in time, the answer comes at the "
+    "request's timeout. A one-way request gets no answer.",
     source=TRANSFER,
     kind="eventually",
     mutants=("a_report_wakes_no_send",),
-    upstream="the answer is delayed by earlier requests in the queue",
+    upstream="earlier waiting requests delay the answer",
     modes=SYNC_PAIR,
     faults=("cut", "link"),
 )
@@ -762,8 +781,8 @@ def answers_come_with_the_last_copy(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-15",
-    "A SYNC_MASTER that needs k copies lets consumers read exactly as far as k-1 slaves in sync have reported. If fewer are in sync, it "
-    "waits for those only.",
+    "If a SYNC_MASTER needs k copies, its consumers can read exactly up to the log offset that k-1 slaves in sync have reported. If fewer "
+    "than k-1 slaves are in sync, the master waits only for the slaves that are in sync.",
     source="ref:articles#reliability",
     mutants=("readers_wait_for_a_straggler",),
     upstream="broken: consumers get every record at once",
@@ -781,8 +800,9 @@ def readers_follow_the_quorum(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-16",
-    "A master knows whether a request up to an offset still waits for its answer. A new slave that skips the log up to there gets no frame "
-    "meanwhile, because its reports would acknowledge that request.",
+    "For any log offset, a master knows whether a request that ends at or below that offset still waits for its answer. While such a "
+    "request waits, the master sends nothing to a new slave that skips the log up to that offset. Otherwise that slave's reports would "
+    "acknowledge a record that the slave does not have.",
     source=TRANSFER,
     mutants=("no_send_seems_to_wait",),
     upstream="not compared",
@@ -801,8 +821,9 @@ def waiting_requests_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-17",
-    "While one slave stays dead, paused, cut off or slow, a producer that keeps sending gets SEND_OK again, and a consumer gets three such "
-    f"messages, within {SPARES_S:g} s. That holds if the quorum can spare that slave: two copies of three, or enableAutoInSyncReplicas.",
+    "If one slave stays dead, paused, cut off or slow, and the master can do without it, the broker group serves again within "
+    f"{SPARES_S:g} s. Within that time, a producer that keeps sending gets SEND_OK again, and a consumer gets three of these messages. The "
+    "master can do without the slave if it needs two copies in a group of three brokers, or if enableAutoInSyncReplicas is on.",
     source=NEED,
     kind="eventually",
     mutants=("the_quorum_is_never_lowered",),
@@ -816,7 +837,7 @@ def a_spare_slave_is_not_missed(history: History) -> Witnesses:
 
 @reachable(
     "P-ACK-R1",
-    "A message answered with FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE can still be stored and read.",
+    "Although a producer got FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE, its message can be stored, and consumers can read it.",
     source=TRANSFER,
     modes=SYNC_PAIR,
     faults=("pause", "cut", "link"),

@@ -1,20 +1,22 @@
 """# Arrival: from SEND_OK to the application
 
-A recoverable fault loses no message or a few, depending on the flush mode (ref:articles#reliability). A message that stays in the log but
-reaches no consumer is lost too. This page therefore applies the rules of the page `loss` to the applications of a consumer group instead of
-the log.
+A fault from which a broker can recover loses no message or a few, depending on the flush mode (ref:articles#reliability). A message that
+stays in the commit log but reaches no consumer is lost too. The page `loss` says which messages must stay in the log. This page requires
+that the same messages reach the applications of a consumer group.
 
-Delivery depends on separate files: consumer offsets, delay offsets and topics. Each file may be more durable than the log. It may belong to
-an earlier topic of the same name, or come from a machine whose log diverged. The promised messages arrive, whichever of these files survive
-a power loss.
+Delivery depends on files outside the log: those with the consumer offsets, the progress of delayed messages, and the topics. After a power
+loss, each of these files may be newer than the log. A file may also belong to an earlier topic of the same name, or come from a machine
+whose log has diverged. The promised messages arrive, whichever of these files survive a power loss.
+
+A *send-back* is the request with which a consumer returns a failed message to the broker. The broker then stores a copy for a retry.
 
 **Not promised**:
 
-- Redelivery of a message that was sent back just before a power loss, if another member of the group stayed alive beyond that offset. The
-  retry copy is in the master's log, and the master waits for no slave.
-- Delivery of delayed messages whose topic was deleted before they were due.
-- That applications which pull without waiting, or choose their own offsets, get all messages of a master that returned empty. That master
-  cannot distinguish an offset of its lost log from an offset that the application chose.
+- That a message is delivered again if a consumer sent it back just before a power loss, and another consumer of the group kept running and
+  was already beyond the message's offset. The copy for the retry is in the master's log, and the master waits for no slave.
+- That a delayed message is delivered if its topic was deleted before the message was due.
+- That an application gets all messages of a master that restarted with an empty data directory, if the application pulls without waiting or
+  chooses its own offsets. Such a master cannot distinguish an offset of its lost log from an offset that the application chose.
 """
 
 from __future__ import annotations
@@ -52,7 +54,8 @@ DEAD = "%DLQ%"
 
 @dataclass
 class Debts:
-    """Model: the copies promised by SEND_OK and by successful send-backs, and the copies that later faults left."""
+    """Model: the copies of messages that SEND_OK and successful send-backs have promised, and which of these copies remain after later
+    faults."""
 
     masters: Masters = field(default_factory=Masters)
     sent: dict[str, Owed] = field(default_factory=dict)  # message id → the copies of its send
@@ -92,9 +95,11 @@ class Debts:
 
 @clause(
     "P-ALO-3",
-    "Each group eventually handles or dead-letters every message answered with SEND_OK, whichever files a fault leaves newer or older "
-    "than others. Exceptions: faults destroyed every promised copy of it, or of its last send-back while the group had a member; or its "
-    "broker group deleted the topic after the send.",
+    "Each consumer group eventually handles every message that was answered with SEND_OK, or the message becomes a dead letter of that "
+    "group. This is true even if a fault leaves some of the broker's files newer or older than others. Exceptions: faults destroyed every "
+    "copy of the message that SEND_OK promised (P-LOSS-1); a consumer returned the message for a retry, and faults destroyed every "
+    "promised copy of the last such retry while the consumer group had a running consumer; or the message's broker group deleted the "
+    "topic after the send.",
     source=ARTICLE,
     kind="eventually",
     faults=(*STOPS, "clock"),
@@ -122,9 +127,9 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-4",
-    "After a topic is deleted, no consumer gets its earlier messages, whichever broker becomes the master. Exceptions: no slave was "
-    "present to learn of the deletion; or the message was delayed, and its brokers had not yet run for 70 s without a fault since it was "
-    "due.",
+    "After a topic is deleted, no consumer gets a message that was sent to the topic before the deletion. This is true whichever broker "
+    "becomes the master. Exceptions: no slave was present to learn of the deletion; or the message is a delayed message, and at the "
+    "deletion its brokers had not yet run for 70 s without a fault since the message was due.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )

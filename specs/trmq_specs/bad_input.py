@@ -1,20 +1,23 @@
 """# Bad input: malformed and unexpected traffic on a port
 
-The service continues and loses no data (ref:articles#continuity). Any program can connect to a port that it can reach: a browser, a
-scanner, a client of another version, or a peer that dies in the middle of a frame. Its input must not harm other clients.
+The service continues and loses no data (ref:articles#continuity). Any program can connect to a port that it can reach: a browser, a port
+scanner, a client of another version, or a peer that dies in the middle of a request. The input of such a program must not harm other
+clients.
 
-Commands arrive in frames. Input that is not a frame closes its connection, because the following bytes have no meaning. A frame with an
-invalid request gets an error, because the sender may have other requests. The server waits a limited time for an unfinished frame or a
-silent peer. Each of these reactions affects only one connection.
+Requests arrive in *frames*, the units of the protocol. If the input is not a frame, the server closes the connection, because the following
+bytes have no meaning. If a frame contains an invalid request, the server only answers with an error, because the sender may have other
+requests on that connection. The server waits a limited time for an unfinished frame or a silent peer. Each of these reactions affects only
+one connection.
 
 Other sources: `NettyDecoder`, `NettyRemotingAbstract#processRequestCommand` and `NettyServerConfig` of Apache RocketMQ 5.4.0;
 ref:protocol#1, #4; ref:ha#1.
 
 **Not promised**:
 
-- Any restriction on a peer that reaches a port and speaks the protocol correctly. There are no accounts.
-- That a server withstands a flood. It keeps the configured number of connections and closes the others at once.
-- That a connection with an unfinished frame is kept as long as an idle one.
+- Any restriction on a peer that reaches a port and speaks the protocol correctly. The clauses of this page involve no user accounts.
+- That a server withstands a flood of connections. The server keeps the configured number of connections open, and closes the others at
+  once.
+- That a server keeps a connection with an unfinished frame open for as long as an idle connection.
 """
 
 from __future__ import annotations
@@ -58,7 +61,7 @@ EXITS_S = 15.0
 
 
 class RogueConnections:
-    """Model: the rogue connections that a server must close or answer. A paused or dead server owes nothing."""
+    """Model: the connections with bad input, which a server must close or answer. A paused or dead server has no such duty."""
 
     def __init__(self) -> None:
         self.open: dict[int, BadInputReceived] = {}  # visit (the number of a rogue connection) → its input
@@ -124,8 +127,8 @@ def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, fl
 
 @clause(
     "P-STR-1",
-    "A server closes a connection within a second after input that is not a frame, and sends no answer on it. Exception: it stops, is "
-    "paused or changes its role meanwhile.",
+    "If a server receives input that is not a frame of its protocol, it closes that connection within a second, and sends no answer on "
+    "it. Exception: the server stops, is paused or changes its role during that second.",
     source=f"{DECODER}; ref:ha#H6",
     mutants=("junk_is_skipped",),
     faults=("rogue-peer",),
@@ -137,8 +140,10 @@ def no_frame_ends_it(history: History) -> Witnesses:
 
 @clause(
     "P-STR-2",
-    "A server waits at most 60 s for an unfinished frame and 120 s for a silent peer. On the replication port both limits are 20 s. Its "
-    "next scan may come 8 s, 16 s or 1 s later. Exception: it stops, is paused or changes its role meanwhile.",
+    "A server closes a connection after it has waited at most 60 s for the rest of an unfinished frame, or 120 s for a silent peer. On "
+    "the replication port, both limits are 20 s. The server checks its connections at intervals, so it may close the connection up to 8 s "
+    "after the limit of 60 s, 16 s after the limit of 120 s, and 1 s after the limit of 20 s. Exception: the server stops, is paused or "
+    "changes its role while it waits.",
     source=IDLE,
     kind="eventually",
     mutants=("half_a_frame_is_kept",),
@@ -152,8 +157,9 @@ def patience_ends(history: History) -> Witnesses:
 
 @clause(
     "P-STR-3",
-    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: it stops, "
-    "is paused or changes its role meanwhile. It may close the connection while its disk is full or failing, and for 15 s after that.",
+    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the server "
+    "stops, is paused or changes its role during that second. While the server's disk is full or failing, and for 15 s after that, the "
+    "server may close the connection.",
     source=REQUESTS,
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),
@@ -183,8 +189,9 @@ def errors_are_told(history: History) -> Witnesses:
 
 @clause(
     "P-STR-4",
-    "A server keeps running after any input, and it accepts and answers regular clients within a second. Exception: it is down, paused or "
-    "clogged, or changes its role meanwhile. It may exit while its disk is full or failing, and for 15 s after that.",
+    "No input makes a server exit, and the server goes on accepting and answering normal clients within a second. Exception: the server "
+    "is down or paused, its network is clogged, or it changes its role during the client's request. While the server's disk is full or "
+    "failing, and for 15 s after that, the server may exit.",
     source=GOES_ON,
     mutants=("half_a_frame_holds_up_the_others", "junk_ends_the_server"),
     faults=("rogue-peer",),

@@ -1,15 +1,19 @@
-"""# The controller: ids, changes of the set, and the choice of a master
+"""# The controller: broker ids, changes of the SyncStateSet, and the choice of a master
 
-The controller gives each broker an id, keeps the SyncStateSet of each group, and elects its master (ref:articles#deployment-modes). These
-clauses judge its answers to any series of requests, also stale and repeated ones. P-EL-7 and P-EL-8 judge it together with real brokers.
+The controller gives each broker an id, stores the SyncStateSet of each broker group, and elects the group's master
+(ref:articles#deployment-modes). The SyncStateSet contains the master and the slaves that are in sync with it. A *member* is a broker in
+this set. The clauses of this page check the controller's answers to any series of requests, also to outdated and repeated requests. P-EL-7
+and P-EL-8 check the controller together with real brokers.
 
-P-CTL-4 is about brokers that report only their epoch and their log's end, as Apache's do. trmq's brokers also report a reboot and the start
-of their log, and P-CTL-7 says how these count.
+The *best log* is the log with the newest epoch and, among the logs of that epoch, the highest end offset. P-CTL-4 is about brokers that
+report only their epoch and their log's end, as Apache's brokers do. trmq's brokers also report the start of their log, and whether their
+machine has rebooted. P-CTL-7 says how the controller uses these two facts.
 
 **Not promised**:
 
-- A winner with the longest log. The controller knows only each broker's last heartbeat, which may be old.
-- A winner from the set under `enableElectUncleanMaster=true`, in the first election, or after an operator has removed the whole set.
+- That the broker with the longest log wins an election. The controller knows only each broker's last heartbeat, which may be old.
+- That the winner is a member of the SyncStateSet in these cases: under `enableElectUncleanMaster=true`, in the group's first election, or
+  after an operator has removed all members of the set.
 """
 
 from __future__ import annotations
@@ -115,7 +119,7 @@ class SuccessorChosen(FeatureEvent):
 
 @dataclass
 class Register:
-    """Model: what the controller knows of one group. `owners` has the check code of each id, and `alive` each last heartbeat."""
+    """Model: what the controller knows of one broker group. `owners` has the check code of each id, and `alive` the last heartbeats."""
 
     group: GroupDecided | None = None
     owners: dict[int, str] = field(default_factory=dict)
@@ -165,8 +169,8 @@ def elections(history: History) -> Iterator[tuple[GroupDecided, int, GroupDecide
 
 @clause(
     "P-CTL-1",
-    "An id belongs to one broker until an operator removes it. That broker gets it again when it asks again. The controller never offers an"
-    " id that a broker has had.",
+    "A broker id from the controller belongs to one broker until an operator removes the id. If that broker asks for its id again, it "
+    "gets the same id. The controller never offers, as a new id, an id that a broker has had.",
     source="ref:ha-semantics#P-CTL-3",
     modes=CONTROLLER,
     mutants=("any_check_code_gets_an_id", "a_removed_id_is_offered_again"),
@@ -181,7 +185,8 @@ def ids_are_unique(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-2",
-    "The controller changes the SyncStateSet only for the present master, in the present master epoch and the present epoch of the set.",
+    "The controller accepts a request to change the SyncStateSet only from the current master. The request must also contain the current "
+    "master epoch and the current epoch of the SyncStateSet.",
     source="ref:ha-semantics#P-CTL-2",
     modes=CONTROLLER,
     mutants=("any_broker_changes_the_set", "a_former_epoch_changes_the_set", "a_stale_proposal_is_accepted"),
@@ -195,8 +200,8 @@ def stale_proposals_are_refused(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-3",
-    "A master epoch has one master, and an epoch of the SyncStateSet has one set. Neither epoch ever falls. A new master's epoch is above"
-    " every epoch that a live broker has reported.",
+    "Each master epoch has one master, and each epoch of the SyncStateSet has one set of members. Neither of the two epoch numbers ever "
+    "decreases. A new master's epoch is higher than every epoch that a live broker has reported to the controller.",
     source="ref:ha-semantics#P-CTL-1, #P-SSS-1",
     modes=CONTROLLER,
     mutants=("a_change_keeps_the_epoch_of_the_set", "reported_epochs_are_ignored"),
@@ -214,8 +219,8 @@ def one_state_per_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-4",
-    "A new master is a live member of the SyncStateSet. Unless an operator has named it, no live member has reported a newer epoch, or a "
-    "longer log in the same epoch. Exception: the set is empty.",
+    "The controller elects a live member of the SyncStateSet as the new master. No other live member has reported a newer epoch than the "
+    "winner, or a longer log in the same epoch, unless an operator has chosen the winner. Exception: the SyncStateSet is empty.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     upstream="offsets that differ by 2 GiB or more are compared wrongly (ref:ha#H22)",
     modes=CONTROLLER,
@@ -229,11 +234,13 @@ def the_best_member_wins(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-5",
-    f"Within {SETTLES_S:g} s after the last change, a group has a live master if a member of its set is alive. A master without room has"
-    " given way if a member with the best log offers to take over, and has not rebooted.",
+    f"If a member of the SyncStateSet is alive, the broker group has a live master within {SETTLES_S:g} s after the last change in the "
+    "group. By then the controller has also replaced a master that asks for a successor (for example because its disk is full), if there "
+    "is a suitable successor. A suitable successor is a member that has the best log (the newest epoch, then the highest offset), offers "
+    "to become the master, and has not rebooted.",
     source="ref:ha-semantics#P-CTL-5",
     kind="eventually",
-    upstream="a master with a full disk stays",
+    upstream="a master with a full disk stays the master",
     modes=CONTROLLER,
     mutants=("a_full_master_stays",),
 )
@@ -249,8 +256,10 @@ def a_live_member_leads(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-6",
-    "Unless an operator asks, a live master is replaced only by a member that offers to take over, and has not rebooted. Either the master"
-    " has no room, and the member has the best log. Or the member has every committed record, and older ones than the master.",
+    "Unless an operator asks for it, the controller replaces a live master in only two cases. In the first case, the master asks for a "
+    "successor (for example because its disk is full), and the successor has the best log (the newest epoch, then the highest offset). In "
+    "the second case, the successor has every committed record, and also older records than the master has. In both cases, the successor "
+    "must be a member of the SyncStateSet that offers to become the master and has not rebooted.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     modes=CONTROLLER,
     mutants=("any_member_relieves_a_full_master",),
@@ -274,10 +283,13 @@ def a_live_master_stays(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-7",
-    "Among trmq brokers, a live member succeeds a dead master. It has not rebooted, unless all live members have. Unless an operator has"
-    " named it, it has the best log of those. An early start of the log counts last, or first if all have every committed record.",
+    "If the master of a group of trmq brokers dies, the controller elects a live member of the SyncStateSet. The candidates are the live "
+    "members that have not rebooted, or all live members if all of them have rebooted. Unless an operator has chosen the winner, the "
+    "candidate with the newest epoch, and then the highest offset, wins. Among equal candidates, the one whose log starts earliest wins, "
+    "because it has older records. If all candidates have every committed record, the controller compares the start of the logs first "
+    "instead of last.",
     source="ref:ha-semantics#P-CTL-6",
-    upstream="it knows neither of reboots nor of the start of a log",
+    upstream="its controller knows neither of reboots nor of the start of a log",
     modes=CONTROLLER,
     mutants=("a_rebooted_member_counts_like_the_others",),
 )
@@ -303,10 +315,11 @@ def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) ->
 
 @clause(
     "P-CTL-8",
-    "Unless an operator names the winner, an election waits for members that may have a better log. After the controller's start, it waits"
-    f" one heartbeat timeout for each. A winner that has rebooted waits {COMPARE_S:g} s for each to report that it knows of no master.",
+    "Unless an operator chooses the winner, the controller delays an election for members of the SyncStateSet that may have a better log. "
+    "After its own start, the controller waits up to one heartbeat timeout to hear from each member. If the winner would be a broker that "
+    f"has rebooted, the controller waits up to {COMPARE_S:g} s for each member to report that it knows of no master.",
     source="ref:ha#H24, #H28",
-    upstream="it does not wait after a reboot",
+    upstream="its controller does not wait after a reboot",
     modes=CONTROLLER,
     mutants=("an_election_awaits_nobody", "rebooted_members_are_not_compared"),
 )
@@ -333,9 +346,10 @@ def elections_wait_for_better_logs(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-9",
-    "A group's first master is the broker that asks, unless another has reported a better log. A trmq broker with the best log then wins,"
-    " if the asker has records too. If the group ran before, nobody wins until all its stores have reported. Apache's logs count only then,"
-    " or when that broker asks.",
+    "A broker group's first master is the broker that asks the controller for the election, unless another broker has reported a better "
+    "log (a newer epoch, or a higher offset in the same epoch). If there is a better log, a trmq broker with the best log wins, provided "
+    "that the asking broker has records too. If the group has run before, nobody wins until the brokers of all its data directories have "
+    "reported. The log of an Apache broker counts only in a group that has run before, or when that broker itself asks.",
     source="ref:ha#5.4",
     upstream="the first broker that asks wins",
     modes=CONTROLLER,
@@ -359,11 +373,11 @@ def the_first_master_has_the_best_log(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-10",
-    "A slave with a new store enters the SyncStateSet only when its own heartbeat shows a record, or its master has none. A store at a new"
-    " address replaces a dead member only in a group without a master. It must have what that member reported as committed, or have"
-    " rebooted.",
+    "A slave with a new data directory enters the SyncStateSet only when its own heartbeat shows that it has a record, or when its master "
+    "has no record. A broker at a new address can get the id of a dead member of the SyncStateSet only while the broker group has no "
+    "master. That broker must also have the log up to the offset that the dead member reported as committed, or must have rebooted.",
     source="ref:ha#5.2, #H21",
-    upstream="it does not know stores",
+    upstream="its controller knows nothing about data directories",
     modes=CONTROLLER,
     mutants=("a_new_store_joins_empty",),
 )
@@ -376,10 +390,12 @@ def doubtful_stores_stay_outside(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-11",
-    "A broker outside the SyncStateSet wins only under enableElectUncleanMaster, if no member is alive or an operator names it. Among equal"
-    " logs, the lowest brokerElectionPriority wins. A trmq member keeps the set, and any other winner begins alone in it.",
+    "A broker outside the SyncStateSet wins an election only if enableElectUncleanMaster is on, and either no member of the set is alive "
+    "or an operator chooses that broker. Among brokers with equal logs, the broker with the lowest brokerElectionPriority wins. If the "
+    "winner is a trmq broker and a member of the SyncStateSet, the set stays as it is. Any other winner begins as the only member of the "
+    "set.",
     source="ref:ha#5.4",
-    upstream="each winner begins alone in its set",
+    upstream="each winner begins as the only member of the SyncStateSet",
     modes=CONTROLLER,
     mutants=("an_apache_winner_keeps_the_set",),
 )

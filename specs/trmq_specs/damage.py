@@ -1,22 +1,28 @@
 """# Damage: files that silently change, shrink or vanish
 
-A damaged disk is one of the faults of a broker, and a synchronous copy should remove that risk (ref:articles#reliability). The disk may
-still answer: a bit flips, a sector reads as zeros, a file is shorter or gone. That may happen to any file of a store, while its broker
-runs or is stopped.
+A damaged disk is one of the faults of a broker, and a synchronous copy should remove that risk (ref:articles#reliability). A damaged disk
+may report no error: a bit flips, a sector reads as zeros, or a file is shorter or missing. That may happen to any file in a data directory,
+while the broker runs or while it is stopped.
 
-The broker checks what it reads, and its scrubber reads the rest. It builds again what can be derived, and gets the rest from another broker
-of its group. Until then the damage counts as a fault. A group *survives* damage to any files of one broker, beside any faults that take no
-data: stops, kills, pauses and cuts. Another broker must have each damaged record.
+The broker checks the data that it reads. Its *scrubber*, a background check, reads the remaining data. The broker rebuilds the files that
+it can derive from other files, and copies the other damaged data from another broker of its broker group. Until this repair is complete,
+the damage counts as a fault.
+
+A broker group *survives* damage to any files of one broker, if another broker has each damaged record. At the same time, the group may have
+any faults that destroy no data: clean stops, killed or paused processes, and network cuts.
 
 **Not promised**:
 
-- A record that only the damaged broker has: at a lone broker, under ASYNC_MASTER, or in a manual master's tail that no slave has copied.
-  Its queue waits until an operator runs `trmq ha give-up`.
-- That damage is noticed in a header or a property without a checksum. Apache's broker writes none, and a power cut may take the newest.
-- That a query by key notices all damage in a part of the key index without a checksum, as after an upgrade or a restore.
-- A repair while the scrubber is off and nobody reads the damaged part.
-- A repair of the log from a broker of Apache's or of an earlier release.
-- The content of a tail file. No other broker has it.
+- That a damaged record is recovered if no other broker has it. That can happen at a broker without slaves, under ASYNC_MASTER, or at the
+  end of a manually chosen master's log that no slave has copied yet. The record's queue is blocked until an operator runs `trmq ha
+  give-up`.
+- That a broker notices damage in a record's header or properties if the record has no checksum for them. Apache's broker writes no such
+  checksums, and a power cut may destroy the newest checksums.
+- That a query by message key notices all damage in a part of the key index that has no checksum, as after an upgrade or a restore.
+- That damage is repaired while the scrubber is turned off and nobody reads the damaged part.
+- That a broker repairs its log with data from an Apache broker, or from a broker of an earlier trmq release.
+- That the content of a tail file is recovered. (A tail file has the records that a broker removed from the end of its log.) No other broker
+  has this file.
 """
 
 from __future__ import annotations
@@ -94,7 +100,7 @@ class MendAwaited(FeatureEvent):
 
 @dataclass
 class Damage:
-    """Model: the damage since the group was last mended, and whether the group has survived all damage so far."""
+    """Model: the damage since the broker group's last repair, and whether the group has survived all damage so far."""
 
     paths: dict[str, set[str]] = field(default_factory=dict)  # by broker
     is_survived: bool = True
@@ -125,8 +131,9 @@ def with_damage(history: History, *judged: type[FeatureEvent]) -> Iterator[tuple
 
 @clause(
     "P-DMG-1",
-    "Whichever files are damaged, a consumer gets each message as it was sent, or not at all. Exception: a header or a property may be "
-    "altered if the broker has also lost that record's checksum, by damage to its checksum file or by a power cut.",
+    "Whichever files of a broker are damaged, a consumer gets each message exactly as it was sent, or does not get it at all. Exception: "
+    "a message's header or properties may be altered if the broker has also lost that record's checksum, through damage to the checksum "
+    "file or through a power cut.",
     source="ref:store#S20",
     upstream="a pull checks nothing, and Java's client does not compare the CRC",
     modes=(*MODES, *ELECTED),
@@ -143,12 +150,13 @@ def nothing_is_altered(history: History) -> Witnesses:
 
 @clause(
     "P-DMG-2",
-    "After damage, each broker of the group delivers each acknowledged message, and finds it by its key. No deleted or purged message "
-    "returns, and no consumer offset moves forward. Topics, groups, users, rights and settings stay as they were. This requires damage "
-    "that the group survives. Exception: a query by key may miss a message if the damaged part of the key index has no checksum, as "
-    "after an upgrade or a restore.",
+    "After files were damaged, each broker of the broker group still delivers each acknowledged message, and finds it by its message key. "
+    "No deleted or purged message returns, and no consumer offset moves forward. Topics, consumer groups, users, permissions and settings "
+    "stay as they were. This requires damage that the broker group survives: only one broker is damaged, another broker has each damaged "
+    "record, and no other fault destroys data. Exception: a query by message key may miss a message if the damaged part of the key index "
+    "has no checksum, as after an upgrade or a restore.",
     source="ref:articles#reliability",
-    upstream="no table has a checksum, and a damaged queue hides its messages",
+    upstream="no metadata file has a checksum, and a damaged consume queue hides its messages",
     modes=GROUPS,
     faults=("rot",),
     visible="client",
@@ -171,10 +179,12 @@ def nothing_changes(history: History) -> Witnesses:
 
 @clause(
     "P-DMG-3",
-    f"Without an operator, a damaged group is whole within two passes of the scrubber and {MENDS_S:g} s after the last other fault. No "
-    "broker reports damage then, all follow one master, and their logs are equal. This requires damage that the group survives.",
+    "A broker group repairs damaged files without an operator. After the last other fault has ended, the repair takes at most two passes "
+    f"of the scrubber (the background check of the files) plus {MENDS_S:g} s. After that time, no broker reports damage, all slaves follow "
+    "one master, and the logs of all brokers are equal. This requires damage that the broker group survives: only one broker is damaged, "
+    "another broker has each damaged record, and no other fault destroys data.",
     source="ref:articles#reliability",
-    upstream="no broker repairs its store from a replica",
+    upstream="no broker repairs its files from a replica",
     kind="eventually",
     modes=GROUPS,
     faults=("rot",),

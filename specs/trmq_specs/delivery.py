@@ -1,15 +1,19 @@
 """# Delivery: at least once, and consumer offsets
 
-A recoverable fault loses no message or a few (ref:articles#reliability). If a master fails, consumers read from its slave
-(ref:articles#consuming). Consumers work in clustering or broadcasting mode (ref:articles#components).
+A fault from which a broker can recover loses no message or a few (ref:articles#reliability). If a master fails, consumers read from its
+slave (ref:articles#consuming). Consumers work in clustering or broadcasting mode (ref:articles#components).
 
-A group has one offset per queue, and has finished all messages below it. A member commits its smallest unfinished offset, never more. The
-broker keeps the last commit: in memory at once, and on disk within 5 s (a group's first commit for a queue almost at once). It never writes
-an offset to disk before the messages below it. A member that takes a queue starts at the broker's offset. After any crash, the messages
-from that offset on are delivered again, so each is handled at least once.
+A consumer group has one offset for each queue, and has finished all messages below that offset. A consumer commits the offset of its first
+unfinished message, never a higher offset. The broker stores the last commit in memory at once, and on disk within 5 s. (A group's first
+commit for a queue reaches the disk almost at once.) The broker never writes an offset to disk before the messages below that offset. When a
+queue is assigned to a consumer, the consumer starts at the offset that the broker has stored. After any crash, the messages from that
+offset on are delivered again, so each message is handled at least once.
 
-An offset is valid only in the log that assigned it. A master may have taken over, or lost the end of its log. It then moves members that
-had read further back to the point where the two logs diverge, because its messages from there on are new to them.
+An offset is valid only in the commit log that assigned it. After a failover, or after a master has lost the end of its log, the master's
+log can differ from the log that the consumers have read. If a consumer has read beyond the point where the two logs diverge, the master
+*moves* the consumer: it tells the consumer to continue at that point. The master's messages from that point on are new to the consumer.
+
+A *send-back* is the request with which a consumer returns a failed message to the broker for a retry.
 
 Other sources: `ProcessQueue`, `ConsumerOffsetManager` and `PullMessageProcessor` of Apache RocketMQ 5.4.0; ref:ha-semantics#C8;
 ref:client#4, #5.
@@ -17,12 +21,14 @@ ref:client#4, #5.
 **Not promised**:
 
 - Exactly-once delivery (see the page `duplicates`).
-- That a commit survives an immediate crash of the broker, or of a member that keeps its own offsets (broadcasting, readers).
-- That a commit counts if its member dies before the broker reads it.
-- That a commit is on disk within 5 s if the disk is slow. Saving it takes several fsyncs.
-- That an official consumer with its own offset is moved back, if it returns more than fileReservedTime after a loss.
-- Anything for messages that were filtered out, or that expired before they were read.
-- Offsets after the loss of a disk, or offsets that changed while the broker could write no file.
+- That a commit survives if the broker crashes immediately after it. The same applies to a crash of a consumer that stores its own offsets
+  (broadcasting consumers and readers).
+- That a commit takes effect if the consumer dies before the broker has read the commit.
+- That a commit is on disk within 5 s if the disk is slow. Saving a commit takes several fsyncs.
+- That a broker moves one of Apache's consumers back, if that consumer stores its own offset and returns more than fileReservedTime after
+  the broker lost messages.
+- Anything about messages that a filter excluded, or that expired before they were read.
+- That offsets survive the loss of a disk, or that a broker saves offsets that changed while it could write no file.
 """
 
 from __future__ import annotations
@@ -160,7 +166,7 @@ class OffsetFitted(FeatureEvent):
 
 
 class Progress:
-    """Model: for each queue of a group, the end of the finished messages without a gap, and the finished offsets beyond it."""
+    """Model: for each queue of a consumer group, the offset up to which all messages are finished, and the finished offsets beyond it."""
 
     def __init__(self) -> None:
         self.edge: dict[GroupQueue, int] = {}  # the first unfinished offset
@@ -204,8 +210,9 @@ class Progress:
 
 
 class Moves:
-    """Model: the former offsets of groups that a broker moved back. A member may commit its former offset until it pulls from the new one,
-    and a commit in flight may arrive a moment later. A member ignores the move while it takes the new master for a slave."""
+    """Model: the former offsets of consumer groups that a broker has moved back. A consumer may commit its former offset until it pulls
+    from the new offset, and a commit in flight may arrive a moment later. A consumer ignores the move while it believes that the new master
+    is a slave."""
 
     def __init__(self) -> None:
         self.sent: dict[GroupQueue, tuple[str, int]] = {}  # a member and its new offset
@@ -230,7 +237,8 @@ class Moves:
 
 
 class StoredOffsets:
-    """Model: the offsets that a master may answer: the last commit since its start, or else one that its previous run may have saved."""
+    """Model: the offsets that a master may return to a query: the last commit since the master's start or, without such a commit, an offset
+    that the master may have saved before its restart."""
 
     def __init__(self) -> None:
         self.master: dict[str, str] = {}  # broker group → node
@@ -273,7 +281,8 @@ class StoredOffsets:
 
 
 class Saving:
-    """Model: a node may save nothing while it is paused or its disk has a fault. So a stop counts from the beginning of that fault."""
+    """Model: a node may be unable to save offsets while it is paused or its disk has a fault. So a stop during such a fault counts as a
+    stop at the beginning of the fault."""
 
     def __init__(self) -> None:
         self.faults = Faults()
@@ -305,8 +314,8 @@ class Saving:
 
 
 class ServedClients:
-    """Model: the clients that a master has served from a queue since its start. If other clients read a log that is now lost, only these
-    clients know offsets of the current log."""
+    """Model: the clients whose pulls from a queue a master has served since its start. Other clients may have read a log that is now lost,
+    so only the served clients are sure to know offsets of the current log."""
 
     def __init__(self) -> None:
         self.master: dict[str, str] = {}  # broker group → node
@@ -338,7 +347,8 @@ class ServedClients:
 
 
 class RetryCopies:
-    """Model: a send-back is as safe as a send to the same broker (P-LOSS-1). `gone` has the copies that faults may have destroyed."""
+    """Model: the copy that a send-back stores is as safe as a message sent to the same broker (P-LOSS-1). `gone` has the copies that faults
+    may have destroyed."""
 
     def __init__(self) -> None:
         self.masters = Masters()
@@ -386,9 +396,10 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 
 @clause(
     "P-OFF-1",
-    "A master answers an offset query with the last commit. Exception: two kinds of commit leave the offset open until the next one: "
-    "that of a member which has died, and after a crash or a promotion, that of a member which the master has not yet served from the "
-    "queue.",
+    "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a "
+    "commit from a consumer that has died, the answer is not specified until the next commit. After the master has crashed or was "
+    "promoted, a commit from a consumer that this master has not yet served from the queue also leaves the answer unspecified until the "
+    "next commit.",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -407,8 +418,9 @@ def the_last_commit_counts(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-2",
-    "A committed offset never passes a message that the group has neither finished nor successfully sent back. Exception: after a broker "
-    "has moved a member back, the former offset is allowed until 1 s after that member pulls from the new one.",
+    "A consumer group never commits an offset beyond a message that it has neither finished nor successfully returned to the broker for a "
+    "retry. Exception: after a broker has moved a consumer back to an earlier offset, the consumer may still commit its former offset "
+    "until 1 s after it pulls from the new offset.",
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
@@ -425,9 +437,10 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-3",
-    "All offsets survive a master's clean stop. A crash or power loss keeps the commits (P-OFF-1) made until 5 s before it, if the "
-    "master returns with its disk. Exception: a stop while its disk is slow or refuses writes, a crash within 15 s after that, and a "
-    "crash during a pause count as a crash at the beginning of that fault.",
+    "All committed offsets survive a clean stop of the master. After a crash or a power loss, the master still has the commits (P-OFF-1) "
+    "that were made 5 s or more before it, if the master restarts with its disk. Exception: if the master stops in any way while its disk "
+    "is slow or refuses writes, or crashes within 15 s after that, this counts as a crash at the beginning of the disk's fault. A crash "
+    "while the master's process is paused counts as a crash at the beginning of the pause.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )
@@ -441,7 +454,9 @@ def offsets_survive(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-4",
-    "A master answers a pull outside a queue at once: below the queue with its first offset, beyond it with an offset of the queue.",
+    "If a consumer pulls at an offset outside the range of a queue, the master answers at once, and tells the consumer where to continue. "
+    "If the offset is below the queue's range, the answer contains the queue's first offset. If the offset is beyond the queue's end, the "
+    "answer contains an offset within the queue.",
     source="org.apache.rocketmq.broker.processor.PullMessageProcessor; OFFSET_OVERFLOW_BADLY",
     mutants=("beyond_the_end_waits",),
 )
@@ -454,9 +469,9 @@ def no_silent_wait(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-5",
-    "After a start no group's offset is beyond the end of a queue, so no group skips a message that is stored later. The broker lowers an "
-    "offset only to that end, or to 0 if the queue is newer than the offset. Exception: that very offset was committed by a slave, or by a "
-    "member that has outlived a machine's failure in that broker group.",
+    "After a broker's start, no consumer group's offset is beyond the end of its queue, so no group skips a message that is stored later. "
+    "The broker lowers an offset only to the end of the queue, or to 0 if the queue began after the offset was saved. Exception: exactly "
+    "that offset was committed by a slave, or by a consumer that kept running while a machine of that broker group failed.",
     source=f"{RECOVERED}; ref:design#D13",
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
@@ -486,8 +501,9 @@ def nobody_starts_behind_the_end(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-6",
-    "trmq's consumer commits the offset of its first unfinished message, or that of its next pull if all are finished. So the next member "
-    "repeats as little as possible. During a seek it commits the sought offset.",
+    "trmq's consumer commits the offset of its first unfinished message, or the offset of its next pull if all its messages are finished. "
+    "So the next consumer of the queue repeats as few messages as possible. During a seek, the consumer commits the offset to which it "
+    "seeks.",
     source=PROCESS_QUEUE,
     mutants=("a_commit_undoes_a_seek",),
     visible="client",
@@ -499,11 +515,12 @@ def the_first_unfinished_is_committed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-7",
-    "After a loss of messages or a deletion, a consumer goes on from the last offset that is shown to be of the present log, or that its "
-    "application has chosen. It is moved neither less nor more. Only a master moves it, after a heartbeat that is on its way.",
+    "After messages were lost or deleted, a consumer continues from the last offset that provably belongs to the broker's current log, or "
+    "from an offset that its application has chosen. The broker moves the consumer back exactly that far, neither less nor more. Only a "
+    "master moves a consumer, never a slave. If a heartbeat of the consumer is on its way, the master waits for that heartbeat first.",
     source=f"{RECOVERED}; ref:ha-semantics#C8",
     mutants=("a_served_connection_proves_any_offset",),
-    upstream="accepts each offset within the queue",
+    upstream="a broker accepts any offset within the queue",
 )
 def moved_as_far_as_needed(history: History) -> Witnesses:
     for one in history.all(OffsetJudged):
@@ -513,9 +530,10 @@ def moved_as_far_as_needed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-8",
-    "A slave that copies its master's offsets keeps a commit of its own clients, and hands it back, if the master has a lower offset or "
-    "none. But an offset that the master has changed since the last copy on that link wins, so no reset is undone. The slave saves the "
-    "result.",
+    "When a slave copies its master's consumer offsets, it keeps an offset that a consumer committed at the slave, if the master has a "
+    "lower offset or none. The slave also sends that offset to the master. But if the master's offset has changed since the slave's last "
+    "copy on the same connection, the master's offset wins, so that no reset of the offset is undone. The slave saves the resulting "
+    "offset to disk.",
     source=f"{OFFSETS}; ref:client#4.2",
     mutants=("a_slaves_commit_undoes_a_reset",),
     upstream="a slave overwrites its offsets with the master's",
@@ -530,9 +548,11 @@ def a_copy_keeps_newer_commits(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-1",
-    "Each group with a member handles every acknowledged message that is still stored, or has it as a dead letter. It has 60 s after the "
-    "message is due and after the last start or stop of a node or member, and 130 s more if a member fell silent. Exception: faults "
-    "destroyed every copy that its last send-back promised (P-LOSS-1).",
+    "Each consumer group that has a running consumer handles every acknowledged message that is still stored, or the message becomes a "
+    "dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due, or at the last start or stop of a "
+    "server or a consumer, whichever is later. If a consumer went silent without closing its connection, the group has 130 s more. "
+    "Exception: a consumer returned the message for a retry, and faults destroyed every copy that the broker promised for the last such "
+    "retry (P-LOSS-1).",
     source=f"{RECOVERED}; ref:ha-semantics#P-ALO-1",
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),
@@ -571,8 +591,9 @@ def everything_is_handled(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-2",
-    "A group gets every message of a queue from the first on. None is skipped when another member takes the queue. If a broker moves the "
-    "group (P-OFF-4), it goes on from there.",
+    "A consumer group gets every message of a queue, beginning with the first message. No message is skipped when the queue is assigned "
+    "to another consumer of the group. If a broker tells the group to continue at another offset (P-OFF-4), the group continues from that "
+    "offset.",
     source=f"{PROCESS_QUEUE}; ref:ha-semantics#P-ALO-2",
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
@@ -597,9 +618,10 @@ def none_is_left_out(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-5",
-    "trmq's consumer gives an application the earliest waiting message of a queue, also if that was put back. It holds the queue back only "
-    "during a pause, a seek or a release. An orderly queue also waits while a handler has a message, and once either clock says that its "
-    "lock has ended.",
+    "trmq's consumer gives the application the earliest waiting message of a queue, even if that message was delivered before and was put "
+    "back. The consumer withholds a queue's messages only while the queue is paused, during a seek, or while it gives up the queue. An "
+    "orderly consumer also withholds them while a handler is processing a message of that queue, and as soon as either of its two clocks "
+    "says that the queue's lock has expired.",
     source=PROCESS_QUEUE,
     mutants=("a_message_is_put_back_at_the_end",),
     visible="client",
@@ -610,8 +632,9 @@ def the_earliest_comes_next(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-6",
-    "Within its memory budget, trmq's consumer stops pulling a queue exactly while its unfinished messages reach the limit of their "
-    "number or of their bytes, or exceed that of their span.",
+    "trmq's consumer stops pulling from a queue exactly while the queue's unfinished messages are at one of three limits. Their number "
+    "has reached its limit, or their bytes have reached their limit, or their span exceeds its limit. The span is the distance from the "
+    "first unfinished offset to the offset of the next pull. This clause applies while the consumer is within its overall memory budget.",
     source=PROCESS_QUEUE,
     mutants=("a_cache_counts_no_bytes",),
     visible="client",
@@ -624,8 +647,8 @@ def pulls_pause_at_the_limits(history: History) -> Witnesses:
 
 @clause(
     "P-BRD-1",
-    "A broadcasting consumer that has run for 40 s has every stored message that is 60 s old. Until it restarts it gets none twice, not "
-    "even a failed one.",
+    "A broadcasting consumer that has run for 40 s has received every stored message that is at least 60 s old. Until it restarts, the "
+    "consumer gets no message twice, not even a message that it failed to handle.",
     source=EACH_FOR_ITSELF,
     kind="eventually",
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),

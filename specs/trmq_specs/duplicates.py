@@ -1,24 +1,26 @@
 """# Duplicates: when a message may arrive twice
 
-If an answer is lost, the producer sends the message again to another master, and it is stored twice. One article asks how to solve this
-(ref:articles#practice). The first step is to know all causes. A group may handle a message twice in these cases:
+If a master's answer is lost, the producer sends the message again to another master, and the message is stored twice. One article asks how
+to solve this (ref:articles#practice). The first step is to know all causes. A consumer group may handle a message twice in these cases:
 
 - The message is stored twice, because the producer retried after a missing or negative answer (P-DUP-1, P-DUP-2, P-DUP-R6).
-- The queue moved to another member before the commit (P-DUP-R1), or the member died before the commit (P-DUP-R2).
-- A broker restarted with offsets that are up to 5 s old (P-DUP-R3). A slave's offsets are older (P-SLV-R1).
-- A broker died after it delivered a delayed message or a retry, but before it recorded that (P-DUP-R4). A broker that stops cleanly while
-  its slaves follow passes its progress to them.
-- The member sent the message back, and the answer was lost (P-DUP-R5).
-- The broker was silent until the queue lock of an orderly consumer expired (30 s) during the handling. Another member may have continued
-  the queue, so the first member does not commit the message.
+- The queue moved to another consumer before the first consumer committed the offset (P-DUP-R1), or the consumer died before the commit
+  (P-DUP-R2).
+- A broker restarted with consumer offsets that are up to 5 s old (P-DUP-R3). Or the consumer switched to a slave, whose offsets are older
+  than the master's (P-SLV-R1).
+- A broker died after it delivered a delayed message or a retry, but before it recorded that delivery (P-DUP-R4). A master that stops
+  cleanly while its slaves are connected tells them which of these messages it has delivered.
+- The consumer returned a failed message to the broker for a retry (a *send-back*), and the broker's answer was lost (P-DUP-R5).
+- While an orderly consumer was handling the message, the broker did not answer until the consumer's lock of the queue expired (30 s).
+  Another consumer may have continued the queue, so the first consumer does not commit the message.
 
-Any other duplicate is a violation. Other sources: ref:ha-semantics#P-DUP-1, #A; `RebalancePushImpl` and `ConsumerOffsetManager` of Apache
-RocketMQ 5.4.0.
+Any other duplicate violates the specification. Other sources: ref:ha-semantics#P-DUP-1, #A; `RebalancePushImpl` and `ConsumerOffsetManager`
+of Apache RocketMQ 5.4.0.
 
 **Not promised**:
 
-- That none of these cases happens. A handler must tolerate a duplicate, and can recognise it by its UNIQ_KEY. The page `once` has
-  remedies for the first case.
+- That a consumer never gets a duplicate: each of the cases above can happen. A handler must tolerate a duplicate, and can recognise it by
+  its message id (UNIQ_KEY). The page `once` has remedies for the duplicate after a producer's retry.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ Place = tuple[GroupQueue, int]
 
 
 class MemberProgress:
-    """Model: the offset that each member last got from a broker for a queue, and the messages that it has finished since."""
+    """Model: the offset that each consumer last got from a broker for a queue, and the messages that it has finished since."""
 
     def __init__(self) -> None:
         self.members: set[str] = set()
@@ -115,7 +117,8 @@ def line_of(event: MessageDelivered | MessageHandled) -> GroupQueue:
 
 @clause(
     "P-DUP-1",
-    "A message is stored at most once per attempt, and again only if no earlier attempt succeeded (for delayed messages: P-DUP-4).",
+    "Each attempt to send a message stores the message at most once. The message is stored again only if no earlier attempt has "
+    "succeeded. For delayed messages, see P-DUP-4.",
     source="ref:ha-semantics#P-DUP-1, #P-SEND-1",
     mutants=("retries_after_success",),
     visible="client",
@@ -141,7 +144,8 @@ def copies_have_a_reason(history: History) -> Witnesses:
 
 @reachable(
     "P-DUP-2",
-    "A lost answer can cause a duplicate: two broker groups store one message under one UNIQ_KEY.",
+    "If a master's answer to a send is lost, the producer's retry can cause a duplicate. Two broker groups then store the same message, "
+    "with the same message id (UNIQ_KEY).",
     source="ref:articles#sending",
     faults=("cut", "link", "kill"),
 )
@@ -160,8 +164,9 @@ def in_two_groups(history: History) -> Iterator[object]:
 
 @clause(
     "P-DUP-3",
-    "A member that took a queue gets no message below the broker's offset, and no message again that it has finished. Both begin anew "
-    "when a broker moves it.",
+    "After a queue was assigned to a consumer, the consumer gets no message below the offset that the broker returned for its group. The "
+    "consumer also gets no message again that it has finished since then. If a broker moves the consumer to another offset, both rules "
+    "begin anew.",
     source=CAUSES,
     mutants=("redelivers_consumed", "starts_from_the_beginning"),
 )
@@ -174,8 +179,9 @@ def not_without_a_cause(history: History) -> Witnesses:
 
 
 class UncleanStops:
-    """Model: the stops at which a broker may not have passed its delay progress to all possible successors. Soon after a fault in its
-    group every stop counts. Otherwise a master's clean stop counts if a slave was not connected, or had only just connected."""
+    """Model: the stops at which a broker may not have told all possible successors which delayed messages it has delivered. Soon after a
+    fault in the broker group, every stop counts. Otherwise a master's clean stop counts if a slave was not connected, or had only just
+    connected."""
 
     def __init__(self) -> None:
         self.stops: list[NodeStopped] = []
@@ -221,10 +227,11 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
 
 @clause(
     "P-DUP-4",
-    "A group finds at most one copy of a message per send attempt or send-back. Exception: a delayed message or a retry may have one "
-    "more for each crash in its broker group, until that group has run for 70 s without a fault since it was due. A clean stop counts as "
-    "a crash within 70 s after a fault of the group, and at a master whose slaves have not all been connected for 5 s. A destroyed "
-    "machine counts until its group has a master, and enough brokers for SEND_OK.",
+    "A consumer group finds at most one copy of a message for each attempt to send it, and for each time that a consumer returns it for a "
+    "retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group, until that broker group "
+    "has run for 70 s without a fault since the message was due. A clean stop counts as such a crash if it comes within 70 s after a "
+    "fault in the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine counts as a "
+    "fault until its broker group has a master, and enough brokers for SEND_OK.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
@@ -256,9 +263,10 @@ def copies_are_counted(history: History) -> Witnesses:
 
 @clause(
     "P-DUP-5",
-    "A member that leaves cleanly commits first, so its finished messages do not come again. This requires that it still held the queue, "
-    "the master was up, and no pause or lasting fault was active; those of other broker groups and of other groups' consumers do not "
-    "count. It ends if a broker of that queue stops, or another member leaves without such a commit.",
+    "A consumer that stops cleanly commits its offsets first, so the messages that it has finished are not delivered again. This requires "
+    "that the queue was still assigned to the consumer, and that the queue's master was running. This requires also that no process was "
+    "paused and no fault of a link, a disk or a clock was active, except in other broker groups and at the consumers of other consumer "
+    "groups. The promise ends if a broker of that queue stops, or if another consumer of the group leaves without such a commit.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )
@@ -314,7 +322,11 @@ def handled_before(history: History) -> Iterator[tuple[MessageDelivered, Message
             yield event, before, list(history.events[since:number])
 
 
-@reachable("P-DUP-R1", "A message can be handled again because its queue moved between two running members.", source=CAUSES)
+@reachable(
+    "P-DUP-R1",
+    "A consumer group can handle a message twice because the message's queue moved from one running consumer to another.",
+    source=CAUSES,
+)
 def changed_hands(history: History) -> Iterator[object]:
     for event, before, since in handled_before(history):
         left = any(isinstance(one, ConsumerLeft) and one.consumer == before.consumer for one in since)
@@ -322,7 +334,11 @@ def changed_hands(history: History) -> Iterator[object]:
             yield event
 
 
-@reachable("P-DUP-R2", "A message can be handled again because the member that handled it died before the commit.", source=CAUSES)
+@reachable(
+    "P-DUP-R2",
+    "A consumer group can handle a message twice because the consumer that handled it died before it committed the offset.",
+    source=CAUSES,
+)
 def died_before_it_committed(history: History) -> Iterator[object]:
     for event, before, since in handled_before(history):
         died = any(isinstance(one, ConsumerLeft) and one.consumer == before.consumer and one.how != "close" for one in since)
@@ -330,7 +346,11 @@ def died_before_it_committed(history: History) -> Iterator[object]:
             yield event
 
 
-@reachable("P-DUP-R3", "A committed message can be handled again because its broker restarted with older offsets.", source=CAUSES)
+@reachable(
+    "P-DUP-R3",
+    "A consumer group can handle a message again although it has committed the offset, because the broker restarted with older offsets.",
+    source=CAUSES,
+)
 def older_offsets(history: History) -> Iterator[object]:
     for event, _, since in handled_before(history):
         crash = next((number for number, one in enumerate(since) if isinstance(one, NodeStopped) and one.how != "close"), None)
@@ -340,7 +360,11 @@ def older_offsets(history: History) -> Iterator[object]:
             yield event
 
 
-@reachable("P-DUP-R4", "A delayed message can arrive twice because its broker died before it recorded the delivery.", source=CAUSES)
+@reachable(
+    "P-DUP-R4",
+    "A delayed message can arrive twice because its broker died after it delivered the message, but before it recorded the delivery.",
+    source=CAUSES,
+)
 def delivered_twice(history: History) -> Iterator[object]:
     places: dict[tuple[str, str], set[Place]] = {}
     tried = Counter(event.id for event in history.all(SendAttempted))
@@ -354,7 +378,8 @@ def delivered_twice(history: History) -> Iterator[object]:
 
 @reachable(
     "P-DUP-R5",
-    "A retry can arrive twice because the answer to a send-back was lost and the member sent the message back again.",
+    "The retry of a failed message can arrive twice. That happens if a consumer returns the message to the broker for a retry, the "
+    "broker's answer is lost, and the consumer returns the message again.",
     source=CAUSES,
 )
 def given_back_twice(history: History) -> Iterator[object]:
@@ -374,7 +399,8 @@ def given_back_twice(history: History) -> Iterator[object]:
 
 @reachable(
     "P-DUP-R6",
-    "Duplicates are possible after a lost ack, also within one broker group: without a window, the retry is a second record in the log.",
+    "If a master's answer to a send is lost, a duplicate is possible even within one broker group. Unless the brokers have a duplicate "
+    "window (P-ONCE-1), the producer's retry becomes a second record in the commit log.",
     source=LOST_ANSWER,
     faults=("cut", "link", "kill"),
 )

@@ -1,36 +1,40 @@
 """# Elections: a new master without an operator
 
-A group may switch its master automatically (ref:articles#deployment-modes). Either a controller chooses the master
-(`enableControllerMode`), or the brokers vote (`enableDLegerCommitLog`). Each election begins an *epoch*: the part of the log that one
-master writes. A record is *committed* when every broker that can be elected next has it. A send gets a success code only for a committed
-record, and consumers read only committed records.
+A broker group may switch its master automatically (ref:articles#deployment-modes). In *controller mode*, a controller chooses the master
+(`enableControllerMode`). In *Raft mode*, the brokers vote (`enableDLegerCommitLog`); the details below each clause call this mode "vote".
+Each election begins an *epoch*: the part of the commit log that one master writes. A record is *committed* when every broker that can be
+elected next has it. A send gets a success code only for a committed record, and consumers read only committed records.
 
-The group is *whole* when no fault is in force and all brokers have caught up with one master. Between two such moments it *survives* these
-faults:
+A broker group is *whole* when no fault is active and all its brokers have caught up with one master. Many clauses apply only if the group
+*survives* its faults. The table shows which faults the group survives between two moments at which it is whole:
 
-| Fault | Controller | Vote |
+| Fault | Controller mode | Raft mode |
 | --- | --- | --- |
-| stop, kill, pause, cut, reset, clock jump, full disk, transfer | any number | any number |
+| clean stop, kill, pause, network cut, connection reset, clock jump, full disk, leadership transfer | any number | any number |
 | power cut under SYNC_FLUSH | any number | any number |
 | power cut under ASYNC_FLUSH | one, and no other fault | one, and no other fault |
 | lost disk | one, and no other fault | one, with any faults of the first two rows |
-| damaged files (see the page `damage`) | those of one broker, with any faults of the first two rows | the same |
+| damaged files (see the page `damage`) | the files of one broker, with any faults of the first two rows | the same as in controller mode |
 
-The first row applies to the controller's nodes and the name servers too, and so do power cuts. Under a vote with ASYNC_FLUSH, the machine
-must take 5 s to restart after a power cut. The others have then elected a master. A fault may last longer than retention: the broker then
-copies the log again.
+The controller's nodes and the name servers may also have the faults of the first row, and power cuts. In Raft mode with ASYNC_FLUSH, a
+machine must take at least 5 s to restart after a power cut, so that the other brokers have elected a master by then. A fault may last
+longer than the retention time. The affected broker then copies the log again.
 
 **Not promised**:
 
-- A record that was acknowledged or read before faults that the group does not survive (P-EL-R2).
-- A record or a change from before a forced switch, which is such a fault. The page `sites` says what holds then.
+- That a record is kept if it was acknowledged or read before faults that the broker group does not survive (P-EL-R2).
+- That a record or a change of metadata is kept if it is from before a forced switch. In a *forced switch*, an operator makes other brokers
+  the voters without the help of a master. This counts as a fault that the group does not survive. The page `sites` says what is promised
+  then.
 - Anything about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a send with `WAIT=false`.
-- A master while every member of the SyncStateSet is down, or after all have lost their disks. Under Apache's controller, a new master
-  is the only member until a slave has caught up. This holds even if it never serves.
-- A new master while the old one runs with a full disk.
-- A master after a majority of the voters has lost its disks, until an operator consents (P-SITE-5).
-- That a send without a success code was not stored (P-EL-R1).
-- A change of a topic, a group or an offset at a master of Apache's, or what such a master knows of earlier changes.
+- That the group has a master while every member of the SyncStateSet is down, or after all members have lost their disks. Under Apache's
+  controller, a new master is the only member of the set until a slave has caught up. That is so even if the new master never begins to
+  serve.
+- That the group elects a new master while the old master runs with a full disk.
+- That the group has a master after a majority of the voters has lost its disks, until an operator confirms the possible loss (P-SITE-5).
+- That a message was not stored if its send got no success code (P-EL-R1).
+- That a change of a topic, a consumer group or an offset is kept if the master is an Apache broker, or that such a master knows of earlier
+  changes.
 """
 
 from __future__ import annotations
@@ -249,7 +253,7 @@ class LogDamaged(FeatureEvent):
 
 @dataclass
 class Survival:
-    """Model: the table of faults. Records are promised if they were sent or read after `promised_from`."""
+    """Model: the table of faults on this page. A record is promised if it was sent or read after the time `promised_from`."""
 
     group: GroupFormed
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
@@ -356,7 +360,8 @@ def last_seen(history: History) -> dict[str, EpochsSeen]:
 
 @clause(
     "P-EL-1",
-    "At most one broker serves as the master of an epoch, and it does not serve that epoch again after a restart.",
+    "At most one broker serves as the master of an epoch (the period that one election begins). After a restart, that broker does not "
+    "serve as the master of the same epoch again.",
     source="ref:ha-semantics#P-CTL-1, #P-RAFT-1",
     upstream="DLedger does not fsync its vote (ref:ha#H26), and a restarted master resumes its epoch",
     modes=ELECTED,
@@ -375,8 +380,9 @@ def one_master_per_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-EL-2",
-    "A master's epoch is durable before it serves. In the final logs, each promised record lies in an epoch of the master that answered."
-    " Exception: the answer to a retry that a window recognised.",
+    "A master saves its epoch durably before it begins to serve. In the logs at the end of a run, each acknowledged record lies in an "
+    "epoch of the master that acknowledged it. This covers the records that the broker group must keep (P-EL-4). Exception: the master "
+    "recognised the send as a retry with its duplicate window, and answered with the position of the first copy.",
     source="ref:ha-semantics#P-EP-1",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
     modes=ELECTED,
@@ -396,9 +402,10 @@ def records_carry_their_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-EL-3",
-    "If two logs have records of the same epoch, it has the same start in both, and their bytes are equal up to the earlier of its ends.",
+    "If the logs of two brokers both have records of the same epoch, that epoch starts at the same offset in both logs. The two logs are "
+    "also equal byte for byte up to the offset at which the epoch first ends in one of them.",
     source="ref:ha-semantics#P-EP-2, #P-RAFT-3",
-    upstream="two masters can write under one number (ref:ha#H15)",
+    upstream="two masters can write under one epoch number (ref:ha#H15)",
     modes=ELECTED,
     mutants=("a_diverged_tail_stays",),
 )
@@ -420,8 +427,9 @@ def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
 
 @clause(
     "P-EL-4",
-    "A message that got a success code is in the final queue of every broker, at the queue offset and the log offset of its answer, if the"
-    " group survives the later faults.",
+    "If a send got a success code, every broker of the broker group has the message in its queue at the end of the run. The message has "
+    "the queue offset and the log offset that the master's answer named. This requires that the broker group survives the faults after "
+    "the send (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4, #P-EP-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), nor after power cuts under DLedger (ref:ha#H28)",
     modes=ELECTED,
@@ -446,8 +454,9 @@ def acknowledged_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-5",
-    "A record that a consumer read, at a master or a slave, is at the same offsets in the final queue, if the group survives the later"
-    " faults.",
+    "If a consumer has read a record from a master or a slave, the record is still in the queue at the end of the run, with the same "
+    "queue offset and log offset. This requires that the broker group survives the faults after the read (the page `elections` lists the "
+    "faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-5, #P-RAFT-7, #P-SSS-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), and DLedger commits old records by count (ref:ha#H30)",
     modes=ELECTED,
@@ -470,9 +479,10 @@ def read_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-6",
-    "Under a vote, a majority of the voters has a record when its success code arrives. Under SYNC_FLUSH their copies are durable. "
-    "Exception: a broker that has lost data, or has a damaged log, counts as having it until the group is whole. This requires faults "
-    "that the group survives.",
+    "In Raft mode, a majority of the voters has a record when the producer gets its success code. Under SYNC_FLUSH, the copies of these "
+    "voters are durable. Exception: a broker that has lost data, or has a damaged log, counts as having the record until all faults have "
+    "ended and all brokers have caught up. This requires that the broker group survives its faults (the page `elections` lists the faults "
+    "that a group survives).",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -492,9 +502,10 @@ def a_majority_has_it(history: History) -> Witnesses:
 
 @clause(
     "P-EL-7",
-    "Every member of the controller's SyncStateSet has every acknowledged record, from the moment that it is added. Under SYNC_FLUSH its "
-    "copy is durable. Exception: the member has lost data, or its log was damaged, since the group was whole. This requires faults "
-    "that the group survives.",
+    "Every member of the controller's SyncStateSet has every acknowledged record, from the moment at which it is added to the set. Under "
+    "SYNC_FLUSH, the member's copy is durable. Exception: the member has lost data, or its log was damaged, since the last moment at "
+    "which no fault was active and all brokers had caught up. This requires that the broker group survives its faults (the page "
+    "`elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-SSS-2",
     upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
     modes=CONTROLLER,
@@ -526,8 +537,9 @@ def members_have_everything(history: History) -> Witnesses:
 
 @clause(
     "P-EL-8",
-    "The SyncStateSet contains its master, and each change gives it a higher epoch. A new master comes from the set, with a higher master"
-    " epoch. Under trmq's controller, the election of a trmq broker removes no member.",
+    "The SyncStateSet always contains the group's master, and each change of the set increases the set's epoch. A new master comes from "
+    "the set, and has a higher master epoch than the previous master. If trmq's controller elects a trmq broker, the election removes no "
+    "member from the set.",
     source="ref:ha-semantics#P-SSS-1, #P-CTL-1",
     upstream="an election leaves the winner alone in the set (ref:ha#5.4)",
     modes=CONTROLLER,
@@ -552,8 +564,9 @@ def the_set_changes_in_order(history: History) -> Witnesses:
 
 @clause(
     "P-EL-9",
-    "After a master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later."
-    " Exceptions: a retry whose first copy it has committed (P-EL-4), and a master that has not heard of a forced switch (P-SITE-3).",
+    "After a new master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later. Exceptions: "
+    "the send is a retry, and the earlier master has already committed its first copy (P-EL-4); or an operator has replaced the voters in "
+    "a forced switch, and the earlier master has not heard of that (P-SITE-3).",
     source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -575,8 +588,8 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-EL-10",
-    f"Within {HEALS_S:g} s after the last fault has ended, the group is whole and a send succeeds. When sends stop, all logs become equal,"
-    " and every broker serves its whole queue.",
+    f"Within {HEALS_S:g} s after the last fault has ended, all brokers of the broker group have caught up with one master, and a send "
+    "succeeds. When the sends stop, the logs of all brokers become equal, and every broker serves all messages of its queue.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -598,7 +611,8 @@ def the_group_heals(history: History) -> Witnesses:
 
 @clause(
     "P-EL-11",
-    "A consumer group eventually gets every message that got a success code, if the group of brokers survives the later faults.",
+    "A consumer group eventually gets every message whose send got a success code. This requires that the broker group survives the "
+    "faults after the send (the page `elections` lists the faults that a group survives).",
     source="ref:articles#consuming",
     kind="eventually",
     modes=ELECTED,
@@ -618,11 +632,12 @@ def the_consumers_get_everything(history: History) -> Witnesses:
 
 @clause(
     "P-EL-12",
-    "After a change of a topic, a group or a consumer offset got a success code, the newest master never shows an older value, if the "
-    "group survives the later faults. Exception: a change without a success code may take effect at any time. A slave may lower such a "
-    "commit to the end of its queue or, after a change of master, to the offset where the logs may differ.",
+    "If a change of a topic, a consumer group or a consumer offset got a success code, the newest master never shows an older value. This "
+    "requires that the broker group survives the faults after the change (the page `elections` lists the faults that a group survives). "
+    "Exception: a change that got no success code may still take effect at any time. If a commit of an offset got no success code, a "
+    "slave may lower that offset to the end of its queue or, after a change of master, to the offset where the logs may differ.",
     source="ref:ha#3",
-    upstream="slaves copy these tables every few seconds, so a new master may lack the last changes",
+    upstream="slaves copy this metadata every few seconds, so a new master may lack the last changes",
     modes=ELECTED,
     faults=FAULTS,
     visible="client",
@@ -655,7 +670,8 @@ def answered_changes_are_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-13",
-    "A slave never truncates its copy of a record that got a success code, if the group survives the later faults.",
+    "When a slave truncates its log, it never removes its copy of a record whose send got a success code. This requires that the broker "
+    "group survives the faults after the send (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-EP-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=ELECTED,
@@ -673,9 +689,10 @@ def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
 
 @clause(
     "P-EL-14",
-    f"In a whole group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut"
-    " off. So it does at the target of a transfer, while all slaves are slow and, under a vote, while the master's HA port is blocked. By"
-    " then a single slow slave delays no send.",
+    f"In a group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut off. The "
+    "group must have been whole before: no fault was active, and all brokers had caught up. A send also gets SEND_OK within that time in "
+    "three other cases: at the new master after a leadership transfer, while all slaves are slow, and in Raft mode while the master's "
+    "replication port is blocked. If a single slave is slow, it delays no send after that time.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -690,8 +707,9 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
 
 @clause(
     "P-EL-15",
-    "A whole group of three or more brokers, of which none is preferred, keeps its master while one slave is dead, paused or cut off. No "
-    "other broker leaves the SyncStateSet then. Without any fault, each send gets SEND_OK.",
+    "A group of three or more brokers keeps its master while one slave is dead, paused or cut off. No other broker leaves the "
+    "SyncStateSet during that fault. Without any fault, each send gets SEND_OK. All this applies if no broker is configured as the "
+    "preferred master, and the group was whole before: no fault was active, and all brokers had caught up.",
     source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
     modes=ELECTED,
     mutants=("a_master_ignores_its_majority",),
@@ -703,8 +721,9 @@ def a_sound_master_stays(history: History) -> Witnesses:
 
 @clause(
     "P-EL-16",
-    "Under a controller, inSyncReplicas brokers have a record when its SEND_OK arrives. Exception: a broker that has lost data counts as "
-    "having it until the group is whole. This requires faults that the group survives.",
+    "In controller mode, at least inSyncReplicas brokers have a record when the producer gets its SEND_OK. Exception: a broker that has "
+    "lost data counts as having the record until all faults have ended and all brokers have caught up. This requires that the broker "
+    "group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha#4.6",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=CONTROLLER,
@@ -719,9 +738,10 @@ def enough_brokers_have_it(history: History) -> Witnesses:
 
 @clause(
     "P-EL-17",
-    "Under a vote, a master commits its log only up to a record of its own epoch that a majority of the voters has, and only while it "
-    "knows no later term. Under SYNC_FLUSH their copies are durable. Exception: a broker that has lost data counts as having it until the "
-    "group is whole. This requires faults that the group survives.",
+    "In Raft mode, a master commits its log only up to a record that is of its own epoch, and that a majority of the voters has. The "
+    "master commits only while it knows of no later term. Under SYNC_FLUSH, the copies of that majority are durable. Exception: a broker "
+    "that has lost data counts as having the record until all faults have ended and all brokers have caught up. This requires that the "
+    "broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-5",
     upstream="DLedger commits old records by count (ref:ha#H30)",
     modes=VOTE,
@@ -748,11 +768,12 @@ def has_no_heir(history: History, served: MajorityServed) -> bool:
 
 @clause(
     "P-EL-18",
-    f"Whatever faults came before, a group takes a send and delivers it within {HEALS_S:g} s after the faults of a majority of its brokers"
-    " and of its controller have ended, although the other brokers stay dead, paused, cut off or slow. A slow one may remain the master."
-    " Exceptions: a broker of that majority is a new voter that has not reached all others yet; it has lost data since the group was"
-    " whole; it is a voter that has not caught up with a commit since its last power cut under ASYNC_FLUSH; or the last master is dead,"
-    " paused or cut off, and has left no broker of that majority in the SyncStateSet.",
+    f"A broker group accepts a send and delivers the message within {HEALS_S:g} s after a majority of its brokers and its controller are "
+    "free of faults again. This is true whatever faults came before, and although the other brokers stay dead, paused, cut off or slow. A "
+    "slow broker may remain the master. Exceptions: a broker of that majority is a new voter that has not yet reached all other voters; a "
+    "broker of that majority has lost data since the last moment at which no fault was active and all brokers had caught up; a broker of "
+    "that majority is a voter that has not caught up with a commit since its last power cut under ASYNC_FLUSH; or the last master is "
+    "dead, paused or cut off, and its SyncStateSet contains no broker of that majority.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     upstream="not compared",
@@ -772,8 +793,9 @@ def a_sound_majority_serves(history: History) -> Witnesses:
 
 @clause(
     "P-EL-19",
-    "A broker's list of epochs names the epoch of each kept byte, that epoch's end, and each forced switch. The broker reads the list back"
-    " from its own file and from Apache's. It refuses a file whose list has changed.",
+    "A broker's list of epochs correctly gives the epoch of each byte that is still in the log, and the end of that epoch. The list also "
+    "records each forced switch (see the page `sites`). The broker can read the list back from its own file, and from the file of an "
+    "Apache broker. It refuses a damaged file in which the list has changed.",
     source="ref:ha#4.3",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15), and a truncation leaves a stale end (ref:ha#H16)",
     modes=ELECTED,
@@ -793,9 +815,10 @@ def epochs_describe_the_log(history: History) -> Witnesses:
 
 @clause(
     "P-EL-20",
-    "A slave truncates its log exactly where it diverges from its master's. Only a log without any epoch is compared by its records.",
+    "A slave truncates its log exactly at the offset where the log diverges from its master's log. The slave finds that offset by "
+    "comparing the epochs of the two logs. Only if its log has no epoch at all does it compare the records instead.",
     source="ref:ha#4.4",
-    upstream="two masters can write under one number (ref:ha#H15)",
+    upstream="two masters can write under one epoch number (ref:ha#H15)",
     modes=ELECTED,
     mutants=("the_shorter_log_counts_as_shared",),
 )
@@ -807,8 +830,9 @@ def epochs_find_the_divergence(history: History) -> Witnesses:
 
 @clause(
     "P-EL-21",
-    "A slave gives its consumers each copied piece as soon as its master has committed all of it, and no sooner. It acknowledges each piece"
-    " until it knows of a later election, and nothing afterwards.",
+    "A slave lets its consumers read each piece of the log that it has copied as soon as its master has committed that whole piece, and "
+    "no sooner. The slave acknowledges each piece to the master until it learns of a later election. After that, it acknowledges nothing "
+    "to that master.",
     source="ref:ha#4.2",
     upstream="not compared",
     modes=ELECTED,
@@ -826,9 +850,10 @@ def slaves_follow_the_commit(history: History) -> Witnesses:
 
 @clause(
     "P-EL-22",
-    "An elected master refuses a send in three cases only. It is deposed, or hands over. It has too few replicas: a SyncStateSet below"
-    " minInSyncReplicas, or no majority of the voters after its first commit. Or it has lost a member of its set, and has not reached the"
-    " controller for a heartbeat timeout.",
+    "An elected master refuses a send in only three cases. First, it has been replaced as the master, or is transferring leadership. "
+    "Second, it has too few replicas: the SyncStateSet has fewer than minInSyncReplicas members, or the master lacks a majority of the "
+    "voters after its first commit. Third, it has lost a member of its SyncStateSet, and has not reached the controller for one heartbeat "
+    "timeout.",
     source="ref:ha#4.6, #H20",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -858,9 +883,10 @@ def leaves_after_s(member: MemberWatched) -> float:
 
 @clause(
     "P-EL-23",
-    "A member leaves the SyncStateSet at once if it disconnects, loses committed records or is a learner, and with a slow disk if the"
-    " others are enough. It leaves after haMaxTimeSlaveNotCatchup if it stalls. A new master waits that long for a live member, and four"
-    " times as long for one that it needs. Other members stay.",
+    "A slave leaves the SyncStateSet at once if it disconnects, loses committed records, or is a learner (a slave for which no send may "
+    "wait). A slave with a slow disk also leaves at once, if the other members are enough: at least two, and at least inSyncReplicas. A "
+    "slave that stops making progress leaves after haMaxTimeSlaveNotCatchup. A new master waits for that same time for a live member to "
+    "connect, and four times as long if the other members are not enough. All other members stay in the set.",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",
@@ -875,8 +901,9 @@ def members_leave_in_time(history: History) -> Witnesses:
 
 @clause(
     "P-EL-24",
-    f"A slave that is at most {NEAR_S:g} s behind joins the SyncStateSet within {JOINS_S:g} s, also under load, and while the controller"
-    " refuses another slave. A learner stays outside. So does a slave that stays twice as far behind, because each send would wait for it.",
+    f"A slave that is at most {NEAR_S:g} s behind its master joins the SyncStateSet within {JOINS_S:g} s. This is also true under load, "
+    "and while the controller refuses to add another slave. A learner (a slave for which no send may wait) stays outside the set. A slave "
+    f"that stays at least twice as far behind as {NEAR_S:g} s also stays outside, because each send would wait for it.",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",
@@ -896,8 +923,8 @@ def slaves_join_in_time(history: History) -> Witnesses:
 
 @reachable(
     "P-EL-R1",
-    "A send whose answer is lost in a failover may be stored. If the client sends it again and no window recognises it, it is stored twice."
-    " Only one copy has a success code.",
+    "If the answer to a send is lost in a failover, the message may still be stored. If the client then sends the message again, and no "
+    "duplicate window (P-ONCE-1) recognises it, the message is stored twice. The client gets a success code for only one of the copies.",
     source="ref:ha#H10",
     modes=ELECTED,
     faults=FAULTS,

@@ -3,21 +3,22 @@
 The master stores a message and copies it to its slaves, so that their data agree (ref:articles#master-slave). Replication is synchronous or
 asynchronous (ref:articles#replication). A slave has its master's cluster name and broker name, and an id above 0 (ref:articles#pairing).
 
-A slave connects to the master's HA port and reports the end of its log as 8-byte numbers. The master sends pieces of its log, each with
-offset and size, and heartbeats of size 0. Both sides check their input. They ignore an impossible report, or bytes that do not continue the
-log, and close the connection with an error message. A slave with a longer log than its master is not a copy, so the master neither serves
-nor counts it. An old master that returns as a slave saves its diverged tail to a file.
+A slave connects to the master's replication port (the HA port), and *reports* the end offset of its commit log as 8-byte numbers. The
+master sends *pieces* of its log, each with an offset and a size, and heartbeats of size 0. Both sides check their input. If a master gets
+an impossible report, or a slave gets bytes that do not continue its log, it ignores this input and closes the connection with an error
+message. A slave whose log is longer than its master's log is not a copy, so the master neither serves nor counts that slave. If a former
+master returns as a slave, it saves its *diverged tail* to a file: the records at the end of its log that the new master does not have.
 
-Other sources: `DefaultHAConnection` and `DefaultHAClient` of Apache RocketMQ 5.4.0. Known violations there: apache/rocketmq #3015 and #1155
-(a report beyond the log is accepted), #10666 (a truncated tail stays valid on disk); ref:ha#H1, #H2, #H5, #H6.
+Other sources: `DefaultHAConnection` and `DefaultHAClient` of Apache RocketMQ 5.4.0. Known violations in Apache RocketMQ: apache/rocketmq
+#3015 and #1155 (a report beyond the log is accepted), #10666 (a truncated tail stays valid on disk); ref:ha#H1, #H2, #H5, #H6.
 
 **Not promised**:
 
 - That a slave has data that its master has not sent yet.
-- That two logs are compared below the offset where a connection begins. The protocol does not detect a plain-protocol peer whose log
-  differs there and is not longer.
-- That a silent peer is noticed in less than 20 seconds.
-- That a master notices damage to a header or a property that has no checksum, before a slave copies it (P-DMG-1).
+- That a master and a slave compare their logs below the offset at which their connection begins. If a peer speaks only Apache's replication
+  protocol, and its log differs below that offset but is not longer, nothing detects the difference.
+- That a broker notices a silent peer in less than 20 seconds.
+- That a master notices damage to a header or a property that has no checksum, before a slave copies the damaged record (P-DMG-1).
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class TailCompared(FeatureEvent):
 
 
 class Wire:
-    """Model: the valid next traffic of each connection. A slave's reports grow, and the master's pieces have no gaps."""
+    """Model: what each replication connection may carry next. A slave's reports grow, and the master's pieces have no gaps."""
 
     def __init__(self) -> None:
         self.first: dict[int, int] = {}  # session → its first valid report
@@ -174,11 +175,11 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
 
 @clause(
     "P-HA-1",
-    "While a master serves a slave, the common range of their logs is equal byte for byte. Exception: one of the logs was corrupted on "
-    "disk, until that disk is replaced.",
+    "While a master replicates to a slave, their commit logs are equal byte for byte in the range of offsets that both have. Exception: "
+    "if one of the two logs was corrupted on disk, the clause does not apply until that disk is replaced.",
     source=ARTICLE,
     mutants=("longer_slave_accepted", "slave_serves_other_bytes"),
-    upstream="broken after a master lost its tail: the logs differ from there on",
+    upstream="broken after a master has lost the end of its log: the logs differ from that offset on",
     modes=PAIRS,
     faults=("os-crash", "power", "cut"),
 )
@@ -189,7 +190,8 @@ def logs_are_equal(history: History) -> Witnesses:
 
 @clause(
     "P-HA-2",
-    "The first piece begins at the slave's log end, and each later one continues it. A piece lies in one segment and within the limit.",
+    "The first piece of the log that a master sends to a slave begins at the end of the slave's log. Each later piece begins where the "
+    "previous piece ended. A piece lies within one file (segment) of the commit log, and does not exceed the size limit for pieces.",
     source=f"{CONNECTION}$WriteSocketService",
     mutants=("slice_from_wrong_place", "piece_crosses_segment", "pieces_too_long"),
     modes=PAIRS,
@@ -214,8 +216,8 @@ def pieces_follow(history: History) -> Witnesses:
 
 @clause(
     "P-HA-3",
-    "On one connection a slave's reports never decrease and never exceed its written bytes (under SYNC_FLUSH: its durable bytes). "
-    "Exception: a slave that speaks only Apache's protocol.",
+    "On one connection, the offsets that a slave reports to its master never decrease, and never exceed what the slave has written. Under "
+    "SYNC_FLUSH, they never exceed what the slave has flushed to disk. Exception: the slave speaks only Apache's replication protocol.",
     source=f"{CLIENT}#reportSlaveMaxOffset",
     mutants=("report_before_write", "report_before_sync"),
     upstream="holds for the page cache; the flushed offset is ignored",
@@ -240,7 +242,8 @@ def reports_are_true(history: History) -> Witnesses:
 
 @clause(
     "P-HA-4",
-    "The master disconnects a slave that reports an offset beyond the log or below its last report, and sends it nothing more.",
+    "If a slave reports an offset beyond the end of the master's log, or below its own previous report, the master disconnects that "
+    "slave. The master sends nothing more on that connection.",
     source="apache/rocketmq #3015, #1155; ref:ha#H6",
     mutants=("longer_slave_accepted", "believes_any_report", "falling_report_believed"),
     upstream="broken: the slave gets heartbeats, and its reports count as acks",
@@ -264,8 +267,9 @@ def liars_are_dropped(history: History) -> Witnesses:
 
 @clause(
     "P-HA-5",
-    "With the link up and no sends, a slave catches up with its master within 10 s, or within 15 s after a reconnect. Exception: one of "
-    "the logs was corrupted on disk, until that disk is replaced.",
+    "If the connection between a master and a slave works and no messages are sent, the slave catches up with the master within 10 s. "
+    "After a reconnect, the limit is 15 s. Exception: if one of the two logs was corrupted on disk, the clause does not apply until that "
+    "disk is replaced.",
     source=CLIENT,
     kind="eventually",
     mutants=("push_stops", "no_reconnect"),
@@ -282,8 +286,8 @@ def slaves_catch_up(history: History) -> Witnesses:
 
 @clause(
     "P-HA-6",
-    "A peer that is silent for 20 s is disconnected. Both sides send at least every 5 s, so an idle connection stays open. For a paused "
-    "node, these times begin again when its pause ends.",
+    "A broker closes a replication connection if the peer is silent for 20 s. Master and slave each send something at least every 5 s, so "
+    "an idle connection stays open. If a broker's process is paused, these times begin again when the pause ends.",
     source="org.apache.rocketmq.store.config.MessageStoreConfig, haHousekeepingInterval",
     kind="eventually",
     mutants=("silence_is_borne", "no_heartbeat"),
@@ -331,7 +335,7 @@ def silence_ends_a_connection(history: History) -> Witnesses:
 
 @clause(
     "P-HA-7",
-    "The resulting log and the last report do not depend on how TCP splits the stream.",
+    "The log that a slave copies, and the last offset that it reports, do not depend on how TCP splits the master's stream of bytes.",
     source=CONNECTION,
     mutants=("header_must_arrive_whole", "word_must_arrive_whole"),
     modes=PAIRS,
@@ -345,10 +349,11 @@ def pieces_of_tcp_do_not_matter(history: History) -> Witnesses:
 
 @clause(
     "P-HA-8",
-    "An empty slave begins at the start of the master's first segment, or with syncFromLastFile at the start of its last.",
+    "A slave with an empty log begins to copy at the start of the master's first commit log file (segment). With syncFromLastFile, the "
+    "slave begins at the start of the master's last file.",
     source="ref:ha#H1",
     mutants=("empty_slave_starts_late",),
-    upstream="always the last segment, without a warning",
+    upstream="an empty slave always begins with the last file, without a warning",
     modes=PAIRS,
 )
 def empty_slaves_start_at_a_segment(history: History) -> Witnesses:
@@ -388,8 +393,8 @@ def only_filler(data: bytes) -> bool:
 
 @clause(
     "P-HA-9",
-    "An old master that truncates its log to follow the new one saves the tail to a file. The tail never returns to its log. Exception: "
-    "it is only the filler at a segment's end.",
+    "If a former master truncates its log to follow the new master, it saves the removed records (the tail) to a file. These records "
+    "never reappear in its log. Exception: the removed bytes may reappear if they are only the filler at the end of a commit log file.",
     source="apache/rocketmq #10666; ref:design#D7",
     mutants=("tail_is_dropped", "cut_is_not_durable"),
     upstream="broken: the truncated tail is back after a power loss",
@@ -411,14 +416,14 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
 
 @clause(
     "P-HA-10",
-    "A starting slave of the group is served within 5 s, however many unidentified peers are connected to the replication port. "
-    "Exception: it stops or is paused first.",
+    "When a slave of the broker group starts, its master serves it within 5 s, however many unidentified peers are connected to the "
+    "replication port. Exception: the slave stops or is paused before the master has served it.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),
     modes=PAIRS,
     faults=("rogue-peer",),
-    upstream="has no limit",
+    upstream="the number of connections has no limit",
 )
 def slaves_find_a_place(history: History) -> Witnesses:
     connected: dict[int, SlaveConnected] = {}
@@ -443,7 +448,8 @@ def slaves_find_a_place(history: History) -> Witnesses:
 
 @clause(
     "P-HA-11",
-    "An old master truncates no record that the new one has. Such a record may have been acknowledged, and would lose a copy.",
+    "When a former master truncates its log, it removes no record that the new master has. Such a record may have been acknowledged, and "
+    "would lose one of its copies.",
     source="ref:ha#4.4",
     mutants=("whole_segment_truncated",),
     upstream="compares logs only under a controller",
@@ -456,9 +462,10 @@ def shared_records_stay(history: History) -> Witnesses:
 
 @clause(
     "P-HA-12",
-    "A former master truncates its diverged tail right after the last record that both logs have. Another slave does so only if the tail"
-    " has nothing but records of progress. If it has a message or a damaged record, the slave keeps it, and waits for the operator."
-    " Damage before the tail can make it seem longer.",
+    "If the end of a former master's log (its tail) differs from the new master's log, the former master truncates its log right after "
+    "the last record that both logs have. Any other slave does that only if its tail contains nothing but progress records, which are a "
+    "broker's own notes and not messages. If that slave's tail contains a message or a damaged record, the slave keeps the tail and waits "
+    "for the operator. Damage earlier in the log can make the tail seem longer than it is.",
     source="ref:ha#4.4",
     mutants=("a_damaged_tail_is_expendable", "damage_hides_the_last_records"),
     upstream="compares logs only under a controller",
@@ -473,8 +480,9 @@ def only_spare_tails_go(history: History) -> Witnesses:
 
 @clause(
     "P-HA-13",
-    "If a slave's log ends before its master's begins, and may be the only copy, the slave drops it exactly when all its records have"
-    " expired. If a record is damaged, it may keep the log for longer, and wait for the operator.",
+    "If a slave's log ends before its master's log begins, and may be the only copy of its records, the slave deletes that log exactly "
+    "when all its records have expired. If one of the records is damaged, the slave may keep the log for longer, and wait for the "
+    "operator.",
     source="ref:ha#H1",
     mutants=("the_first_record_dates_a_log", "damage_hides_the_last_records"),
     upstream="not compared",
@@ -489,7 +497,8 @@ def outlived_logs_expire(history: History) -> Witnesses:
 
 @clause(
     "P-INT-1",
-    "A peer that speaks only Apache's plain protocol works as a slave or as a master, and the logs become equal byte for byte.",
+    "A broker that speaks only Apache's replication protocol works as the slave or as the master of a trmq broker. The logs of the two "
+    "brokers become equal byte for byte.",
     source="ref:ha-semantics#P-INT-1",
     mutants=("token_is_demanded",),
     modes=PAIRS,
@@ -507,7 +516,8 @@ def bare_peers_are_served(history: History) -> Witnesses:
 
 @reachable(
     "P-HA-R1",
-    "Bytes can reach a slave before they are durable on the master, so a slave can be ahead of a master that lost power.",
+    "Bytes of the log can reach a slave before the master has flushed them to its own disk. So after the master has lost power, the "
+    "slave's log can be longer than the master's log.",
     source="ref:ha#H2",
     modes=PAIRS,
     faults=("kill", "os-crash", "power", "machine"),

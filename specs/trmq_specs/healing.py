@@ -1,20 +1,26 @@
 """# Healing: from the log to the consumer
 
-A message that the log has kept must also reach its consumers (ref:articles#consuming). A broker can hide it in two ways. It can move a
-consumer past it: Java's push consumer then drops what it has fetched, and commits the new offset (ref:client#4). Or it can delete a log
-file that the group still needs.
+A message that is still in the commit log must also reach its consumers (ref:articles#consuming). A broker can prevent that in two ways.
+First, it can *move* a consumer past the message, which means that it tells the consumer to continue at another offset. Java's push consumer
+then drops the messages that it has fetched, and commits the new offset (ref:client#4). Second, the broker can delete a log file that the
+consumer group still needs.
 
-A group must also regain its copies without an operator, and must say what it cannot mend. P-LCK-4 covers the locks of orderly consumers.
+A broker group must also restore its replicas without an operator, and must report what it cannot repair. P-LCK-4 covers the locks of
+orderly consumers.
 
-A master that lives can still serve badly. It has a *grey fault* if it reaches no name server, has no free descriptor, or has a slow disk.
+A master can run and still serve its clients badly. Such an unhealthy master has a *grey fault*: it reaches no name server, has no free file
+descriptor, or has a slow disk.
 
 **Not promised**:
 
-- That the role moves if only some clients cannot reach the master, or if the master lacks CPU time.
-- That no message comes twice. A broker that doubts an offset moves the consumer back.
-- A message that the master's retention has deleted.
-- That a consumer without a trail is moved back, if it stays away for over fileReservedTime after the group has lost records.
-- That a broadcasting consumer without a trail is moved back by a master that cannot know of the loss, such as a wiped one without a slave.
+- That another broker becomes the master if only some clients cannot reach the master, or if the master lacks CPU time.
+- That no message is delivered twice. If a broker is not sure that a consumer's offset belongs to its current log, it moves the consumer
+  back.
+- That a consumer gets a message that the master's retention has deleted.
+- That a consumer without a trail is moved back, if it returns more than fileReservedTime after the broker group has lost records. (A
+  *trail* is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the broker, and Apache's clients do not.)
+- That a broadcasting consumer without a trail is moved back by a master that cannot know that records were lost. An example is a master
+  that has no slave, and whose disk was erased.
 """
 
 from __future__ import annotations
@@ -141,7 +147,7 @@ class ReasonSought(FeatureEvent):
 
 
 class GroupLog:
-    """Model: the group has one log, and only a master moves its ends."""
+    """Model: the broker group has one commit log, and only a master changes where that log starts and ends."""
 
     def __init__(self) -> None:
         self.start = self.end = 0
@@ -157,9 +163,10 @@ class GroupLog:
 
 @clause(
     "P-HEAL-1",
-    "Without a reset, a broker never moves a push consumer past a message that its queue has and the consumer has not handled.",
+    "A broker never moves a push consumer's offset past a message that is still in the queue and that the consumer has not handled. Only "
+    "a reset of the offset may do that.",
     source="ref:client#4",
-    upstream="a pull beyond the end is moved to the end, whatever the consumer has handled",
+    upstream="a consumer that pulls beyond the queue's end is moved to that end, whatever it has handled",
     modes=ELECTED,
     faults=FAULTS,
     visible="client",
@@ -172,10 +179,10 @@ def a_move_skips_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-2",
-    "A consumer group eventually gets each acknowledged message that a broker still has. This also holds after power cuts that lost other"
-    " messages, whose offsets were then used again.",
+    "A consumer group eventually gets each acknowledged message that a broker still has. This is also true if a power cut has destroyed "
+    "other messages, and the broker has given their offsets to new messages.",
     source="ref:articles#consuming",
-    upstream="a consumer that has read the lost messages skips those that get their offsets",
+    upstream="a consumer that has read the lost messages skips the new messages that get the same offsets",
     kind="eventually",
     modes=ELECTED,
     faults=FAULTS,
@@ -192,7 +199,8 @@ def what_is_kept_is_consumed(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-3",
-    f"A commit that a slave took while its master was down reaches the master, even if the slave restarts {SAVED_S:g} s or more after it.",
+    "If a consumer commits an offset at a slave while the master is down, that offset later reaches the master. This is true even if the "
+    f"slave restarts {SAVED_S:g} s or more after the commit.",
     source="ref:client#4.2",
     upstream="a slave overwrites its offsets with those of the returning master",
     kind="eventually",
@@ -215,9 +223,10 @@ def owed_commits_arrive(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-4",
-    "A slave deletes only what a master has deleted, even if its own disk is nearly full.",
+    "A slave deletes only those old parts of the commit log that a master has already deleted, even if the slave's own disk is nearly "
+    "full.",
     source="ref:store#8",
-    upstream="each broker deletes by its own disk, and can then be elected",
+    upstream="each broker deletes files according to its own disk usage, and can then be elected",
     modes=GROUPS,
     faults=("disk-full",),
     mutants=("a_slave_deletes_by_its_own_disk",),
@@ -232,9 +241,10 @@ def the_master_decides_the_beginning(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-5",
-    "A timer is delivered although a nearly full disk made the master delete the file of its record, however few files the log has.",
+    "A scheduled message is delivered even if a nearly full disk made the master delete the log file in which the message was stored. "
+    "This is true however few files the commit log has.",
     source="ref:store#8",
-    upstream="forced deletion does not wait for timers",
+    upstream="the deletion of files on a nearly full disk does not wait for scheduled messages",
     kind="eventually",
     modes=EVERYWHERE,
     faults=("disk-full",),
@@ -248,9 +258,9 @@ def timers_outlive_their_file(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-6",
-    "A master that deletes unexpired messages names that part of the log in its status.",
+    "If a master deletes messages that have not expired, its status shows which part of the commit log it has deleted.",
     source="ref:store#8",
-    upstream="only its log file names the deleted files",
+    upstream="only the broker's log output names the deleted files",
     modes=EVERYWHERE,
     faults=("disk-full",),
     mutants=("a_forced_deletion_is_silent",),
@@ -269,10 +279,11 @@ def deletions_are_reported(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-7",
-    f"A replica with a short log to copy has its master's log within {HEALS_S:g} s, without an operator. That includes a broker of an"
-    " electing group that outlived retention, and a former master that came back empty and took fewer messages than its successor has.",
+    f"A slave that returns, and has only a short log to copy, has the same log as its master within {HEALS_S:g} s, without an operator. "
+    "This includes a broker of a group with elections that was away for longer than the retention time. It also includes a former master "
+    "that restarted with an empty data directory, and then accepted fewer messages than its successor has.",
     source="ref:ha#3",
-    upstream="an operator must empty the replica's store",
+    upstream="an operator must empty the replica's data directory",
     kind="eventually",
     modes=GROUPS,
     faults=("kill", "disk"),
@@ -291,7 +302,8 @@ def a_replica_returns(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-8",
-    "`trmq ha status --check` names each name server that is down, and each group that lost all its brokers while a name server ran.",
+    "`trmq ha status --check` reports each name server that is down. It also reports each broker group whose brokers have all gone down "
+    "while a name server was running.",
     source="ref:client#1",
     upstream="a tool asks one name server, which lists only running brokers",
     modes=EVERYWHERE,
@@ -315,7 +327,9 @@ def _moves(history: History, fault: GreyFault, after_s: float = 0.0) -> list[flo
 
 @clause(
     "P-HEAL-9",
-    f"A master with a grey fault gives way to one of two sound slaves. After {RELIEVED_S:g} s, the fault fails or slows no send.",
+    "An unhealthy master transfers leadership to one of its two healthy slaves. Unhealthy means that the master reaches no name server, "
+    f"has no free file descriptor, or has a slow disk. From {RELIEVED_S:g} s after the beginning of that fault, no send fails or is slow "
+    "because of it.",
     source="ref:ha#5.4",
     upstream="a master keeps its role while it sends heartbeats",
     kind="eventually",
@@ -332,7 +346,8 @@ def a_sick_master_gives_way(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-10",
-    "A grey fault that all brokers have moves no role, not even at its end. Neither does a disk that the master's readers keep busy.",
+    "If all brokers of a broker group are unhealthy for the same reason, such as a slow disk, the master does not change, not even when "
+    "that fault ends. The master also does not change if its disk is slow only because its readers keep the disk busy.",
     source="ref:ha#5.4",
     modes=ELECTED,
     mutants=("any_slave_is_better", "a_busy_disk_counts_as_slow"),
@@ -345,10 +360,11 @@ def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-11",
-    f"If a grey fault follows the role, the pause between two moves begins at about {FIRST_PAUSE_S:g} s, and doubles to 2 minutes or more."
-    " For a disk that hangs, it does not grow.",
+    "If each broker becomes unhealthy as soon as it is the master, the broker group changes its master less and less often. The pause "
+    f"between two changes begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or more. If the reason is a disk that "
+    "hangs, the pause does not grow.",
     source="ref:ha#5.4",
-    upstream="the role does not move",
+    upstream="the master does not change",
     modes=ELECTED,
     mutants=("the_back_off_stays_with_the_former_master",),
 )
@@ -361,7 +377,8 @@ def useless_moves_become_rare(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-12",
-    "`trmq ha status` names the cause of a master's grey fault, also in a manual group. It names a proxy that cannot reach a master.",
+    "`trmq ha status` reports why a master is unhealthy, also in a broker group without elections. It also reports a proxy that cannot "
+    "reach a master.",
     source="ref:client#1",
     upstream="no tool knows of these faults",
     modes=GROUPS,

@@ -1,22 +1,26 @@
 """# A day without a fault
 
-The other pages allow duplicates and delays, because a recoverable fault must lose no message (ref:articles#reliability). So they do not
-notice a defence that strikes when nothing has failed. This page does: without a fault, a consumer is never moved, held or given a message
-again, unless it or an operator causes that.
+The other pages allow duplicates and delays, because a fault from which a broker can recover must lose no message
+(ref:articles#reliability). So their clauses do not notice if a protection against faults acts although nothing has failed. The clauses of
+this page notice that. Without a fault, a broker never moves a consumer to another offset, never makes it wait, and never gives it a message
+again, unless the consumer or an operator causes that.
 
-A *planned change* is no fault. It is a clean restart of a broker or of the proxy, or a hand-over of the master's role. It lasts until the
-broker group is whole and listed again. A clean restart of a client is no fault either. The clauses judge a history up to its first fault.
+A *planned change* is a clean restart of a broker or of the proxy, or a leadership transfer from the master to a slave. It lasts until all
+brokers of the broker group have caught up with the master, and the name servers list the group again. A planned change is not a fault, and
+a clean restart of a client is not a fault either. The clauses check a history only up to its first fault.
 
-A consumer's *place* is the offset of its next message. The application may choose it, and an operator may reset it.
+A consumer's *position* is the offset of its next message. The application may choose this position, and an operator may reset it.
 
 Source: ref:client#4, #5.
 
 **Not promised**:
 
-- Anything about a rebalance between running members, a failed message, a rate limit or an expired message. Other pages have these.
+- Anything about a rebalance between running consumers, a failed message, a rate limit or an expired message. Other pages cover these
+  subjects.
 - Anything about consumers that pop.
-- That a commit arrives during a planned change, or in time if an official client's old route leads it to a former master.
-- A quick end of the official clients' own waits: 3 s after an error, and up to 30 s for the next route or heartbeat.
+- That a commit reaches the master during a planned change. Nor that a commit reaches the master in time, if one of Apache's clients has an
+  old route and sends the commit to a former master.
+- That Apache's clients shorten their own waits. They wait 3 s after an error, and up to 30 s for the next route or heartbeat.
 """
 
 from __future__ import annotations
@@ -134,7 +138,7 @@ class DayEnded(FeatureEvent):
 
 
 class Places:
-    """Model: the offset that each consumer gets next. Messages that are on their way may still come after a reset."""
+    """Model: the offset that each consumer gets next. Messages that are already on their way may still arrive after a reset."""
 
     def __init__(self) -> None:
         self.next: dict[str, int] = {}
@@ -225,9 +229,11 @@ def possible_commits(history: History, commits: list[CommitSent], at: float) -> 
 
 @clause(
     "P-DAY-1",
-    "Without a fault, a consumer is never moved: no answer to a pull sends it elsewhere, no message is skipped, and the master returns the "
-    "group's last commit. A commit may take 1 s, and may be lost if it meets a planned change or goes to a slave. Exception: an operator "
-    "has reset the group to that offset within 35 s, which begin again after each planned change in them.",
+    "Without a fault, a broker never moves a consumer to another offset. No answer to a pull tells the consumer to continue elsewhere, no "
+    "message is skipped, and the master returns the consumer group's last committed offset. A commit may take 1 s to arrive. A commit may "
+    "be lost if it goes to a slave, or if it is sent during a planned change (a clean restart of a server, or a leadership transfer). "
+    "Exception: an operator has reset the consumer group to the new offset within the last 35 s, and these 35 s begin again after each "
+    "planned change that starts within them.",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),
@@ -248,9 +254,11 @@ def never_moved(history: History) -> Witnesses:
 
 @clause(
     "P-DAY-2",
-    "Without a fault, a consumer is never held. A pull at a message that has been stored for 1 s gets messages within 1 s, unless it meets "
-    "a planned change, or the consumer has told its subscription neither in the pull nor on that connection. The application gets each "
-    "message within 1 s, or within 35 s after a planned change. Exception: a reset is taking effect (P-DAY-1).",
+    "Without a fault, a consumer is never kept waiting for stored messages. If a message has been stored for 1 s, a pull at its offset "
+    "gets messages within 1 s. That limit does not apply to a pull during a planned change (a clean restart of a server, or a leadership "
+    "transfer). Nor does it apply if the consumer has sent its subscription neither in the pull nor earlier on that connection. The "
+    "application gets each message within 1 s, or within 35 s after a planned change. Exception: an operator's reset of the consumer "
+    "group's offset is still taking effect (P-DAY-1).",
     source=SOURCE,
     kind="eventually",
     modes=EVERYWHERE,
@@ -283,8 +291,9 @@ def never_held(history: History) -> Witnesses:
 
 @clause(
     "P-DAY-3",
-    "Without a fault, a consumer gets no message again, also across its own clean restart. Exceptions: it has chosen that offset, an "
-    "operator has reset its group to it, or it starts after a last commit that may be lost (P-DAY-1).",
+    "Without a fault, a consumer gets no message twice, not even after its own clean restart. Exceptions: the application has chosen to "
+    "read from that offset; an operator has reset the consumer group to that offset; or the consumer starts after its last commit may "
+    "have been lost, because that commit went to a slave or was sent during a planned change (P-DAY-1).",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),

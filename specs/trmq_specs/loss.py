@@ -1,33 +1,36 @@
 """# Message loss: which faults may lose which messages
 
-There are six faults (ref:articles#reliability): (1) the broker closes, (2) it crashes, (3) the system crashes, (4) the power fails, (5) the
-machine cannot start again, (6) the disk is destroyed. Faults 1 to 4 lose no message or a few, depending on the flush mode. Faults 5 and 6
-lose everything on that machine; asynchronous replication saves most messages, and synchronous replication saves all. SYNC_MASTER with
-ASYNC_FLUSH on both members survives the failure of one machine (ref:articles#practice).
+There are six faults (ref:articles#reliability): (1) the broker stops cleanly, (2) the broker crashes, (3) the operating system crashes, (4)
+the power fails, (5) the machine cannot start again, (6) the disk is destroyed. Faults 1 to 4 lose no message or a few, depending on the
+flush mode. Faults 5 and 6 lose everything on that machine. In these two cases, asynchronous replication saves most messages, and
+synchronous replication saves all. A SYNC_MASTER and its slave, both with ASYNC_FLUSH, survive the failure of one machine
+(ref:articles#practice).
 
-SEND_OK promises that certain copies exist, each in the page cache or durable:
+SEND_OK promises that certain copies of the message exist. Each copy is either in the operating system's page cache, or durable on disk:
 
 | SEND_OK from | Promised copies |
 | --- | --- |
 | any master | the master's copy: in the page cache, or durable under SYNC_FLUSH |
-| a SYNC_MASTER that needs k copies | also the copies of k-1 slaves, each according to its own flush mode |
+| a SYNC_MASTER that needs k copies | also the copies of k-1 slaves, each according to that slave's own flush mode |
 
-Faults destroy copies. The message is readable while one promised copy remains on a node that still exists. Otherwise it may be lost. Under
-ASYNC_FLUSH a copy is durable after at most 10.5 s.
+Faults destroy copies. The message is readable while one promised copy remains on a broker that still exists. Otherwise the message may be
+lost. Under ASYNC_FLUSH, a copy is durable after at most 10.5 s.
 
-A slave's copy exists from the moment at which the slave has written and reported it. The answer follows a little later. A fault in between
-therefore destroys a promised copy, whichever machine fails first (ref:ha-semantics#B3). A fault does not count if it came before the
-slave's write, if the slave wrote the record again afterwards, or if the promised number of other slaves still have it.
+A slave's copy exists from the moment at which the slave has written the record and reported that to the master. The master's SEND_OK
+follows a little later. So a fault between these two moments already destroys a promised copy, whichever machine fails first
+(ref:ha-semantics#B3). A slave's fault does not count in three cases: it came before the slave's write, the slave wrote the record again
+afterwards, or the promised number of other slaves still have the record.
 
-The function `may_lose` gives the result for each fault of the master. It applies these stricter rules to ref:ha-semantics#B.
+The function `may_lose` says, for each fault of the master, which messages may be lost. It applies the stricter rules of this page to
+ref:ha-semantics#B.
 
 **Not promised**:
 
 - Anything about messages that were not answered with SEND_OK.
-- Anything if overlapping faults destroy all promised copies.
-- Anything if the operator promotes a member that lacks the messages.
-- Anything if a master that lost its tail continues with a second slave that also lacks it.
-- That a message is readable while the only node that has it is down.
+- That a message survives if overlapping faults destroy all its promised copies.
+- That a message survives if the operator promotes a slave that lacks the message.
+- That a message survives if a master has lost the end of its log, and continues with a second slave that also lacks this part.
+- That a message is readable while the only broker that has it is down.
 """
 
 from __future__ import annotations
@@ -279,7 +282,7 @@ def promise(debt: Owed, faults: Iterable[tuple[Fault, str]]) -> bool:
 
 @dataclass
 class Masters:
-    """Model: the started brokers, and the copies that a master's answer promises."""
+    """Model: the brokers that have started, and the copies of a message that a master's answer promises."""
 
     serving: dict[str, BrokerStarted] = field(default_factory=dict)  # node → its latest start, even if it has stopped since
     unwaited: set[tuple[str, str]] = field(default_factory=set)  # (message, node) of each send with WAIT=false
@@ -331,8 +334,10 @@ def outcomes(history: History) -> list[tuple[SendAnswered, bool, bool]]:
 
 @clause(
     "P-LOSS-1",
-    "A message answered with SEND_OK is readable at the end, unless later faults destroyed every copy that the answer promised. "
-    "Exception: each stop of a broker with a corrupted log may destroy its copy, until its disk is replaced. Retention ends the promise.",
+    "A message that was answered with SEND_OK is still readable at the end of the run, unless later faults destroyed every copy that the "
+    "answer promised. SEND_OK promises the master's copy. If a SYNC_MASTER needs k copies, SEND_OK also promises the copies of k-1 "
+    "slaves. Exception: if a broker's log is corrupted, each stop of that broker may destroy its copy, until its disk is replaced. The "
+    "promise ends when retention deletes the message.",
     source=ARTICLE,
     mutants=("ack_before_report", "report_before_write", "longer_slave_accepted", "ack_before_the_flush"),
     upstream="broken in the cases marked in ref:ha-semantics#B",
@@ -344,7 +349,7 @@ def nothing_owed_is_lost(history: History) -> Witnesses:
 
 @reachable(
     "P-LOSS-2",
-    "A message answered with SEND_OK can be lost if faults destroyed every promised copy.",
+    "A message that was answered with SEND_OK can be lost if faults destroy every copy that the answer promised (P-LOSS-1).",
     source=ARTICLE,
     faults=("os-crash", "power", "machine", "disk"),
 )

@@ -1,24 +1,28 @@
 """# Once: three remedies for the duplicate after a lost answer
 
-One article asks how to avoid the duplicate that appears when a master stores a message and dies before it answers
-(ref:articles#practice). P-DUP-2 shows that duplicate. Three remedies remove it. Each is off by default.
+If a master stores a message and dies before it answers, the producer sends the message again. One article asks how to avoid this duplicate
+(ref:articles#practice). P-DUP-2 shows the duplicate. Three remedies remove it, and each is off by default:
 
-- A broker has a window over the UNIQ_KEYs of its latest messages. It follows the replicated log, so a new master has it too. A retry gets
-  the answer of its first copy, and is SEND_OK under the same conditions as a new record (P-ACK-1, P-FLUSH-1).
-- A producer repeats a send with an unknown outcome at the same broker group, and waits there for the next master.
-- A consumer has a window over the messages that it has acknowledged. It covers the copies that different groups have stored.
+- A broker can have a *duplicate window*: a list of the message ids (UNIQ_KEY) of its latest messages. The window follows the replicated
+  log, so a new master has it too. If the broker recognises a retry, it answers with the position of the first copy. That answer is SEND_OK
+  under the same conditions as for a new record (P-ACK-1, P-FLUSH-1).
+- If a producer does not know whether a message was stored, it can repeat the send at the same broker group, and wait there for the next
+  master (`retry_in_group`).
+- A consumer can have a duplicate window of the messages that it has acknowledged. This window also catches copies that different broker
+  groups have stored.
 
-In a group that elects its master, trmq's producer needs no window. It marks each send that it repeats, and the next master looks for the
-first copy in its log.
+If a broker group elects its master, trmq's producer needs no duplicate window. The producer marks each send that it repeats, and the next
+master looks for the first copy in its log.
 
-Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three.
+Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three remedies.
 
 **Not promised**:
 
-- Anything beyond a window's count or time, or at a broker that has no window, except for the repeats of trmq's producer.
-- That a broker in a manual group completes a batch that a failover has cut, once its queue has later messages.
-- That a broker recognises a retry after another message with the same topic and UNIQ_KEY.
-- That a consumer recognises a message that another member, or an earlier process, has acknowledged.
+- That a duplicate is recognised beyond a window's limits of count and time, or at a broker that has no window. The marked repeats of trmq's
+  producer are recognised without a window.
+- That a broker in a group without elections stores the rest of a batch that a failover has cut, once the batch's queue has later messages.
+- That a broker recognises a retry after it has received another message with the same topic and UNIQ_KEY.
+- That a consumer recognises a message that another consumer of its group, or an earlier process, has acknowledged.
 """
 
 from __future__ import annotations
@@ -103,7 +107,7 @@ class CallsListed(FeatureEvent):
 
 
 class Window:
-    """Model: the ids of the last `keys` entries, each for `seconds` after its first entry."""
+    """Model: the ids of the last `keys` messages. Each id stays for `seconds` after it was first added."""
 
     def __init__(self, keys: int, seconds: float) -> None:
         self.keys = keys
@@ -133,8 +137,8 @@ def group_windows(history: History) -> dict[str, Window]:
 
 @clause(
     "P-ONCE-1",
-    "If all brokers of a group have a window, a retry within the window adds no copy to its log, also after a restart or a failover. For "
-    "delayed messages, see P-DUP-4.",
+    "If all brokers of a broker group have a duplicate window (a list of recent message ids), a retry that arrives within the window adds "
+    "no second copy to the group's log. This is also true after a restart or a failover. For delayed messages, see P-DUP-4.",
     source=SOURCE,
     mutants=("window_is_not_read_from_the_log", "window_forgets_at_once"),
     upstream=NO_WINDOW,
@@ -161,7 +165,8 @@ def stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-2",
-    "A window drops no message: each answer that says stored names a record of that message in the broker's log, until that broker stops.",
+    "A broker's duplicate window never causes the loss of a message. Each answer that reports a message as stored names a record of that "
+    "same message in the broker's log. This stays true until that broker stops.",
     source=SOURCE,
     mutants=("window_trusts_its_hash",),
     upstream=NO_WINDOW,
@@ -181,10 +186,11 @@ def answers_name_the_message(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-3",
-    "A producer that retries in the group sends a message with an unknown outcome to no other group before its time there is over.",
+    "If a producer with retry_in_group does not know whether a broker group has stored a message, it retries only at that broker group. "
+    "It sends the message to no other broker group before the time of retry_in_group is over.",
     source=SOURCE,
     mutants=("leaves_the_group_at_once",),
-    upstream="retries at another group",
+    upstream="a producer retries at another broker group",
     visible="client",
 )
 def stays_in_the_group(history: History) -> Witnesses:
@@ -203,7 +209,8 @@ def stays_in_the_group(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-4",
-    "A consumer with a window delivers no copy of a message that it has acknowledged within the window. It drops no other message.",
+    "If a consumer has a duplicate window (a list of recently acknowledged message ids), it does not give the application a copy of a "
+    "message that is in this window. The consumer drops no message that it has not acknowledged before.",
     source=SOURCE,
     mutants=("consumer_forgets_its_acks", "failed_counts_as_handled"),
     upstream=NO_WINDOW,
@@ -227,12 +234,13 @@ def handled_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-5",
-    "A send that waits in its group reaches a new master within 100 ms of the master's registration, if no pause or lasting fault is "
-    "active. Those of other broker groups do not count.",
+    "If a send waits for the next master of its broker group (P-ONCE-3), it reaches the new master within 100 ms after that master has "
+    "registered with the name server. This requires that no process is paused and no fault of a link, a disk or a clock is active, except "
+    "in other broker groups.",
     source=SOURCE,
     kind="eventually",
     mutants=("new_masters_are_not_announced",),
-    upstream="a client finds the new master with its next poll, within 30 s",
+    upstream="a client finds the new master when it next asks for the route, within 30 s",
     modes=PAIRS,
 )
 def finds_the_new_master(history: History) -> Witnesses:
@@ -259,13 +267,15 @@ def finds_the_new_master(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-6",
-    "In a group that elects its master, each send of trmq's producer to a chosen queue is stored at most once, although no broker has a "
-    "window. After a success it has a record of its own at the offset of the answer. The queue has the sends in the order of their calls. "
-    "A failed send is not stored unless its error says that it may be. It fails within its timeout, not counting retry_in_group "
-    "and the waits for the window, for a route, and for the answer whether a broker honours a delay. "
-    "This requires trmq's brokers, faults that the group survives, and a repeat within clientSendTimeoutMs and 1 s of the master's log. "
-    "Concurrent sends can overtake each other if they wait in the client: for a route, for the compression of a large body, or because "
-    "1,024 sends or 4 MiB are under way to their broker.",
+    "If a broker group elects its master, each send of trmq's producer to a chosen queue is stored at most once, even if no broker has a "
+    "duplicate window. If the send succeeds, it has a record of its own at the offset in the answer. The queue has the messages in the "
+    "order in which the application called send. If a send fails, the message is not stored, unless the error says that it may be stored. "
+    "A send that fails does so within its timeout. That timeout does not include the time of retry_in_group, or the waits for room in the "
+    "client's send window, for a route, and for the answer whether a broker supports a requested delay. This requires trmq's brokers, and "
+    "that the broker group survives its faults (the page `elections` lists the faults that a group survives). This requires also that the "
+    "first copy of a repeated send lies in the part of the log that the master searches, which covers the last clientSendTimeoutMs plus "
+    "1 s. Concurrent sends can overtake each other if they wait in the client: for a route, for the compression of a large body, or "
+    "because 1,024 sends or 4 MiB are in flight to their broker.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",
@@ -294,10 +304,11 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-7",
-    "With its defaults, no send of trmq's producer fails if a whole group of three voters loses its master, or if the producer's "
-    "connection to that master is reset. A send to any queue of a topic with only this group is then stored once, and so is a transaction "
-    "that is being committed. This requires that the group has answered a heartbeat of this client before, and that its "
-    "election ends within the send's timeout.",
+    "With its default settings, no send of trmq's producer fails if a broker group of three voters loses its master, or if the producer's "
+    "connection to that master is reset. The group must have been whole before: no fault was active, and all brokers had caught up. If a "
+    "topic has only this broker group, a send to any of its queues is then stored exactly once. The same is true for a transaction that "
+    "is being committed. This requires that the broker group has answered a heartbeat of this client before, and that the election ends "
+    "within the send's timeout.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_producer_repeats_nothing",),

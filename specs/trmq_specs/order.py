@@ -1,12 +1,13 @@
 """# Order
 
 The articles do not promise an order explicitly, but they name its basis: a producer chooses a queue (ref:articles#components). One queue of
-one broker holds messages in the order in which the broker accepted them. A producer controls that order if it chooses the queue and waits
+one broker has its messages in the order in which the broker accepted them. A producer controls that order if it chooses the queue and waits
 for each answer.
 
-An orderly consumer group keeps this order. One member at a time holds the queue's lock at the master. It handles one message, and takes the
-next only when that one is finished. A failed message blocks its queue and is retried. A lock is a lease: it lasts 60 s at the broker and
-30 s at the member, which renews it every 20 s. In a group with slaves, the log carries the locks to the next master.
+An orderly consumer group preserves this order. Only one consumer at a time has the queue's lock, which the master grants. That consumer
+handles one message, and begins the next message only when the first is finished. A failed message blocks its queue and is retried. A lock
+is a lease that expires: the broker keeps it for 60 s, and the consumer relies on it for 30 s. The consumer renews the lock every 20 s. If
+the broker group has slaves, the master writes the locks into its commit log, so that the next master knows them.
 
 Other sources: `ConsumeMessageOrderlyService` and `RebalanceLockManager` of Apache RocketMQ 5.4.0; ref:ha-semantics#P-ORD-1, #P-ORD-2;
 ref:client#6.
@@ -14,12 +15,13 @@ ref:client#6.
 **Not promised**:
 
 - Order across queues, or across a change in the number of queues.
-- Order between messages that were in flight at the same time.
-- Order for a group that does not ask for it.
-- That only one member handles a message of a queue after the first could not renew its lock for 30 s.
-- The same during the 30 s after the start of a master whose log lacks the lock: a broker without slaves, or a slave that was behind.
-  Apache's masters forget all locks, and pass on none.
-- Progress without the master, or while an elected master cannot commit. No other broker grants locks.
+- Order between messages whose sends were in flight at the same time.
+- Order for a consumer group that does not consume in orderly mode.
+- That only one consumer at a time handles a message of a queue, after the lock's holder could not renew the lock for 30 s.
+- That only one consumer at a time handles a message of a queue during the 30 s after the start of a master whose log lacks the lock. Such a
+  master is a broker without slaves, or a former slave that was behind. Apache's masters forget all locks, and give no lock to the next
+  master.
+- That orderly consumers make progress without a master, or while an elected master cannot commit. No other broker grants locks.
 """
 
 from __future__ import annotations
@@ -83,7 +85,7 @@ class LocksCopied(FeatureEvent):
 
 
 class Turn:
-    """Model: for each queue of an orderly group, the next message and the member that is handling it."""
+    """Model: for each queue of an orderly consumer group, the next message and the consumer that is handling it."""
 
     def __init__(self) -> None:
         self.groups: set[str] = set()  # the orderly consumer groups
@@ -170,8 +172,9 @@ def has_record(history: History, start: BrokerStarted, grant: QueuesLocked) -> b
 
 @clause(
     "P-ORD-1",
-    "A message sent to a queue after the answer to another message gets a greater offset than that one. Exceptions: in between, a machine "
-    "of that broker group failed or its master was replaced; or a broker with a window answers a retry.",
+    "If a message is sent to a queue after the producer got the answer for another message in that queue, the later message gets a "
+    "greater offset. Exceptions: between the two sends, a machine of that broker group failed or the group's master was replaced; or the "
+    "later send is a retry, which a broker with a duplicate window may answer with the offset of the first copy.",
     source=TAKEN,
     mutants=("offsets_in_the_order_of_ids",),
 )
@@ -211,9 +214,10 @@ def offsets_ascend(history: History) -> Witnesses:
 
 @clause(
     "P-ORD-2",
-    "In an orderly group no message overtakes an unfinished one, and only one member at a time handles a message of a queue. Exception: "
-    "a second member may begin once the first one's lock is 30 s old, or within 30 s after the start of a master whose log lacks "
-    "that lock. A log counts as lacking it if a replaced master granted it, or one that sent its slaves nothing after the grant.",
+    "In an orderly consumer group, no message of a queue overtakes an unfinished message, and only one consumer at a time handles a "
+    "message of that queue. Exception: a second consumer may begin once the first consumer's lock is 30 s old, or within 30 s after the "
+    "start of a master whose log lacks that lock. A new master's log counts as lacking a lock if the master that granted the lock had "
+    "already been replaced, or sent nothing to its slaves after the grant.",
     source=IN_ORDER,
     upstream="broken: each new master has forgotten all locks",
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once", "a_manual_master_forgets_its_locks"),
@@ -230,8 +234,8 @@ def none_overtakes(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-1",
-    "A broker grants a queue's lock to no other member until the holder releases it, its 60 s have passed, or a master of the group "
-    "starts.",
+    "After a broker has granted a queue's lock to a consumer, it grants that lock to no other consumer of the same consumer group. This "
+    "lasts until the holder releases the lock, the lock's 60 s have elapsed, or a master of the broker group starts.",
     source=LOCKS,
     mutants=("lock_not_checked",),
 )
@@ -248,11 +252,11 @@ def one_holder(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-3",
-    "Only a master grants locks. An old master that has become a slave grants none.",
+    "Only a master grants the locks of queues. A former master that has become a slave grants no locks.",
     source=f"{LOCKS}; ref:articles#roles",
     mutants=("slaves_grant_locks",),
     modes=PAIRS,
-    upstream="broken: a slave grants them as a master does, so a member with an old route shares a queue with another one",
+    upstream="broken: a slave grants locks as a master does, so a consumer with an old route shares a queue with another consumer",
 )
 def only_masters_lock(history: History) -> Witnesses:
     masters: set[str] = set()
@@ -265,7 +269,8 @@ def only_masters_lock(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-2",
-    "An orderly consumer gets a queue's messages only within 30 s after it was granted the queue's lock.",
+    "An orderly consumer gives a queue's messages to the application only within 30 s after a broker has granted or renewed its lock of "
+    "that queue.",
     source=IN_ORDER,
     mutants=("consumes_without_a_lock",),
 )
@@ -286,8 +291,9 @@ def only_with_a_lock(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-4",
-    "Under elections, no master grants a queue's lock while another member's lease of it runs, if the group survives the faults since that"
-    " member's grant. The lease ends with a release, or after 30 s.",
+    "In a broker group with elections, no master grants a queue's lock while another consumer's lease of that lock is still valid, even "
+    "if an earlier master granted that lease. A lease ends when the consumer releases the lock, or after 30 s. This requires that the "
+    "broker group survives the faults since that lease was granted (the page `elections` lists the faults that a group survives).",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: a new master has no locks, unless `lockInStrictMode` makes the master ask the other brokers",
     modes=ELECTED,
@@ -312,9 +318,10 @@ def one_lease_across_masters(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-5",
-    "Once the slave of a manual master has copied the log after a grant, no later master grants that lock to another member while the"
-    " lease runs. The lease ends with a release, or after 30 s. This requires that the slave was connected during the grant, that the"
-    " master could write its log, and that each later master has that part of the log.",
+    "In a broker group without elections, a queue's lock outlasts the master that granted it, once the slave has copied the log after the "
+    "grant. No later master grants that lock to another consumer while the lease is valid. The lease ends when the consumer releases the "
+    "lock, or after 30 s. This requires that the slave was connected during the grant, that the master could write its log, and that each "
+    "later master has that part of the log.",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: each new master has forgotten all locks",
     modes=PAIRS,
@@ -338,10 +345,10 @@ def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-6",
-    "A master refuses a queue's lock only while another member holds it: that member has got or renewed it in the last 60 s, and has not"
-    " released it. Exception: for 60 s after its start, a master may keep a lock that an earlier one has granted to another member,"
-    " until that one releases it. This requires a master that can write its log, has all earlier releases in it, and has fewer than"
-    " 200,000 locks. It grants no lock beyond that limit.",
+    "A master refuses a queue's lock only while another consumer holds that lock. A consumer holds a lock if it has got or renewed the "
+    "lock in the last 60 s, and has not released it. Exception: for 60 s after its start, a master may also refuse a lock that an earlier "
+    "master granted to another consumer, until that consumer releases it. This requires a master that can write its log, has all earlier "
+    "releases of locks in that log, and has fewer than 200,000 locks. A master grants no lock beyond the limit of 200,000 locks.",
     source=LOCKS,
     upstream="not compared",
     modes=("single", "async-pair"),

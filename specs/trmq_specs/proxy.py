@@ -1,26 +1,32 @@
 """# The proxy: one address that outlasts a failover
 
-A producer whose master fails can turn to another broker group (ref:articles#sending). With one group it cannot: an official client keeps
-the dead address until its next route poll, up to 30 s later (ref:client#1). `trmq proxy --remoting-port` gives such clients a stable port
-for each broker. A connection to a master's port leads to the master that the name servers list. It waits during an election, and it
-outlives its master: the proxy gives the next one the client's heartbeats, and then the requests that have no answer yet. So a client needs
-no retry (ref:client#3).
+If a master fails, a producer can send to another broker group (ref:articles#sending). With only one broker group it cannot do that:
+Apache's clients keep the dead master's address until they next ask for the route, up to 30 s later (ref:client#1). `trmq proxy
+--remoting-port` gives these clients a stable port for each broker. The proxy forwards a connection on a master's port to the master that
+the name servers list. During an election the connection waits, and it stays open when its master fails. The proxy sends the client's
+heartbeats to the next master, and then the requests that have no answer yet. So a client needs no retry of its own (ref:client#3).
 
-A group is *settled* while it is whole and listed, no fault is in force at its servers or clients, and a message has gone through the proxy
-since the last one. A *failover* begins when the master of a settled group stops in any way, is paused or cut off, or hands over. It ends
-when the name server lists the next master. That may be the same broker, if only its process has ended.
+A broker group is *settled* while all of these are true: its brokers have caught up with the master, the name servers list it, no fault is
+active at its servers or clients, and a message has gone through the proxy since the last fault. A *failover* begins when the master of a
+settled group stops in any way, is paused or cut off, or transfers leadership. The failover ends when the name server lists the next master.
+The next master may be the same broker, if only its process had ended.
 
 **Not promised**:
 
-- The connections of trmq's own client, and those whose TLS passes through. They end with their master, and the client must retry.
-- That the client's own retry stores no second copy, unless the brokers have a window (P-ONCE-1).
-- That Apache's broker stores a repeated send once.
-- A send while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
-- A request that a master had read when its machine died, if that broker is the next master too. A reboot outlasts its timeout.
-- A pull at a slave while a name server still lists the dead master. After a silent death in a manual group, that lasts 20 s.
-- The same ports after all name servers have lost their disks while no proxy ran, unless the groups have names such as `broker-a`.
-- The same ports at once, if two proxies give one number to two new groups and a write of one takes over 50 ms longer.
-- That a port refuses another group's broker which has taken over an address and has not registered yet.
+- That a connection outlasts its master if it comes from trmq's own client, or if the proxy forwards its TLS without decrypting it. Such a
+  connection ends with its master, and the client must retry.
+- That a retry which the client itself makes stores no second copy, unless the brokers have a duplicate window (P-ONCE-1).
+- That an Apache broker stores a send only once if the proxy repeats it.
+- That a send succeeds while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
+- That a request succeeds if a master had read it when its machine died, and the same broker is also the next master. A reboot takes longer
+  than the request's timeout.
+- That a slave serves a pull while a name server still lists the dead master. If the master of a group without elections dies without
+  closing its connections, that lasts 20 s.
+- That the brokers keep their ports at the proxy after all name servers have lost their disks while no proxy ran, unless the broker groups
+  have names such as `broker-a`.
+- That all proxies use the same ports at once, if two proxies give the same port number to two new broker groups, and one proxy's write of
+  that choice takes over 50 ms longer than the other's.
+- That a port refuses a broker of another group, if this broker has taken over the address of the port's broker and has not registered yet.
 """
 
 from __future__ import annotations
@@ -349,7 +355,8 @@ class OwnProxyCalled(FeatureEvent):
 
 
 class Failover:
-    """Model: a whole group's master has a fault, and the name server lists its successor at `ended`. A second fault ends the promise."""
+    """Model: the master of a broker group without other faults fails, and the name server lists its successor at the time `ended`. A second
+    fault ends the promise."""
 
     def __init__(self) -> None:
         self.master = ""
@@ -393,12 +400,13 @@ class Failover:
 
 @clause(
     "P-PXY-1",
-    "Behind the proxy, a send with Java's defaults (three tries within 3 s) does not fail because the master of a whole group is killed,"
-    " paused or cut off, or hands over, as it does before a stop. The name server must list another broker as the master at most"
-    f" {LISTED_S:g} s after the send began, and at most {ELECTION_S:g} s after it removed the former one. That master must have the"
-    " replicas for an ack, and no other fault may come.",
+    "Through the proxy, a send with the defaults of Java's client (three tries within 3 s) does not fail because the master is killed, "
+    "paused or cut off, or transfers leadership. A master also transfers leadership before a clean stop. The promise has these "
+    "conditions. Before the fault, all brokers of the group had caught up, and no other fault comes. The name server lists another broker "
+    f"as the master at most {LISTED_S:g} s after the send began, and at most {ELECTION_S:g} s after it removed the former master. The new "
+    "master has enough replicas to acknowledge the send.",
     source="ref:articles#sending; ref:client#3",
-    upstream="a client sends to the former master until its next route poll",
+    upstream="a client sends to the former master until it next asks for the route",
     modes=ELECTED,
     faults=FAILOVER_FAULTS,
     mutants=("a_connection_waits_for_no_election", "a_link_stays_at_a_former_master", "a_client_reconnects_to_a_deposed_master"),
@@ -420,10 +428,11 @@ def a_failover_fails_no_send(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-2",
-    "A port that a proxy's route has named for a broker group leads to no other group. This also holds after a group is added, after a"
-    " proxy restarts or a name server loses its disk, and when another group registers a former broker's address.",
+    "Once a proxy's route has named a port for a broker group, that port never connects a client to another broker group. This is also "
+    "true after a broker group is added, after a proxy restarts, after a name server loses its disk, and when another broker group "
+    "registers the address of a former broker.",
     source="ref:client#1",
-    upstream="a client reaches whoever has the broker's address, until its next route poll",
+    upstream="a client reaches whichever broker has the address, until it next asks for the route",
     modes=EVERYWHERE,
     faults=("kill", "disk"),
     visible="client",
@@ -438,7 +447,8 @@ def a_port_keeps_its_group(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-3",
-    "All proxies of a cluster give a broker the same port, counted from their first port, whenever they have started.",
+    "All proxies of a cluster use the same port for a given broker, counted from each proxy's first port. It does not matter when the "
+    "proxies have started.",
     source="ref:client#1",
     upstream="its proxy has one port, and decodes each request",
     modes=EVERYWHERE,
@@ -454,9 +464,10 @@ def proxies_agree(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-4",
-    f"While the name server lists no master, a slave serves a pull on a new connection to the master's port within {STAND_IN_S:g} s.",
+    "While the name server lists no master, a client can still pull through the proxy. If it pulls on a new connection to the proxy's "
+    f"port for the master, a slave serves that pull within {STAND_IN_S:g} s.",
     source="ref:articles#consuming; ref:client#4.2",
-    upstream="a consumer turns to a slave after its next route poll",
+    upstream="a consumer switches to a slave only after it next asks for the route",
     kind="eventually",
     modes=(*PAIRS, *ELECTED),
     faults=("close", "kill"),
@@ -473,7 +484,7 @@ def pulls_go_on_at_a_slave(history: History) -> Witnesses:
 
 @dataclass
 class Period:
-    """Model: the time from a settled group on, with at most one failover."""
+    """Model: the time that begins when a broker group is settled, and contains at most one failover."""
 
     settled: GroupSettled
     struck: float = math.inf  # when the master's fault or hand-over began; infinite means "not yet", here and below
@@ -527,11 +538,12 @@ def periods(history: History) -> list[Period]:
 
 @clause(
     "P-PXY-5",
-    f"A client that never retries keeps its connection to a settled group, also through a failover of at most {LISTED_S:g} s. Its send"
-    f" succeeds, unless a failover ends over {LISTED_S:g} s after the send began, or over {ELECTION_S:g} s after the name server removed"
-    f" the former master. {ONE_FAILOVER}",
+    "A client that never retries keeps its connection through the proxy to a settled broker group, even during a failover of at most "
+    f"{LISTED_S:g} s. A group is settled if it has no fault, all its brokers have caught up, and a message has gone through the proxy "
+    f"since the last fault. The client's send succeeds, unless a failover ends more than {LISTED_S:g} s after the send began, or more than "
+    f"{ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER}",
     source="ref:articles#sending; ref:client#3",
-    upstream="a send with a queue selector fails, and so do the next ones until a route poll",
+    upstream="a send with a queue selector fails, and the next sends fail too until the client asks for the route",
     modes=EVERYWHERE,
     faults=FAILOVER_FAULTS,
     mutants=("a_link_ends_with_its_master", "an_open_send_is_not_repeated", "a_master_without_its_lease_refuses_a_send_for_good"),
@@ -547,8 +559,9 @@ def a_client_needs_no_retry(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-6",
-    "A send through the proxy is stored at most once by brokers without a window. With SEND_OK it has a record of its own at the"
-    " offset of the answer, until the broker deletes that part of the queue. So two deliberate sends of one message remain two.",
+    "Brokers without a duplicate window store each send through the proxy at most once, even if the proxy repeats it. If the send gets "
+    "SEND_OK, it has a record of its own at the offset in the answer, until the broker deletes that part of the queue. So if an "
+    "application deliberately sends one message twice, the queue has two records.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client's retry can store a second copy",
     modes=EVERYWHERE,
@@ -570,7 +583,8 @@ def a_send_is_stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-7",
-    "A queue has the two-way sends of one connection to the proxy in the order in which the client wrote them, also pipelined ones.",
+    "If a client sends messages on one connection to the proxy, a queue has them in the order in which the client wrote them. This "
+    "applies to sends that expect an answer (not to one-way sends), even if the client does not wait for one answer before its next send.",
     source="ref:client#3",
     upstream="several threads store the sends of a connection",
     modes=EVERYWHERE,
@@ -593,11 +607,13 @@ def sends_keep_their_order(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-8",
-    f"A consumer of a settled group needs no new heartbeat after a failover of at most {LISTED_S:g} s. The master lists it as a member, and"
-    f" it gets each message within {DELIVERED_S:g} s of its SEND_OK, or of the next master's first ack. A slave's port that leads"
-    f" to the master gives it no heartbeat and no pull that may wait, so no member counts twice. {ONE_FAILOVER}",
+    "A consumer that reads through the proxy from a settled broker group (P-PXY-5) needs no new heartbeat after a failover of at most "
+    f"{LISTED_S:g} s. The master lists the consumer as a member of its consumer group. The consumer gets each message within "
+    f"{DELIVERED_S:g} s after the message's SEND_OK or, in a failover, after the next master's first SEND_OK. If the proxy forwards a "
+    "slave's port to the master, it sends the master no heartbeat and no long-polling pull from that port, so that no consumer counts "
+    f"twice. {ONE_FAILOVER}",
     source="ref:articles#consuming; ref:client#4",
-    upstream="a consumer stands until its next route poll and heartbeat",
+    upstream="a consumer gets nothing until it next asks for the route and sends a heartbeat",
     modes=EVERYWHERE,
     faults=FAILOVER_FAULTS,
     mutants=("the_next_master_gets_no_heartbeat", "a_held_pull_is_forgotten", "a_pull_comes_before_the_first_commit"),
@@ -621,9 +637,10 @@ def a_consumer_goes_on(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-9",
-    f"With the default `clientSendTimeoutMs`, the proxy gives no broker a two-way send that it has read over {TIMEOUT_S:g} s ago. An "
-    "official client has given it up. A longer setting takes the place of that time. The proxy gives up no request of a waiting client "
-    f"more than {EARLY_S:g} s before its timeout.",
+    f"With the default `clientSendTimeoutMs`, the proxy does not forward a send to a broker more than {TIMEOUT_S:g} s after it has read "
+    "that send. By then, Apache's clients have stopped waiting for the answer. If the setting is longer, its value replaces that time. "
+    "One-way sends have no such limit. While a client waits for the answer to a request, the proxy does not give up on the request more "
+    f"than {EARLY_S:g} s before the request's timeout.",
     source="ref:client#3",
     upstream="nobody keeps a request for the next master",
     modes=EVERYWHERE,
@@ -639,9 +656,10 @@ def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-10",
-    "Until the proxy ends its connection, an official client gets one answer to each two-way request, and none to a one-way request. The"
-    f" answer to a lock comes within {LOCK_TIMEOUT_S:g} s. No request but a poll or a pop waits for a missing broker once it is"
-    f" {TIMEOUT_S:g} s old. A longer clientSendTimeoutMs takes the place of that time. An answered request holds no memory.",
+    "Until the proxy closes the connection, each of Apache's clients gets exactly one answer to each request that expects an answer, and "
+    f"none to a one-way request. The answer to a request for a queue's lock comes within {LOCK_TIMEOUT_S:g} s. Once a request is "
+    f"{TIMEOUT_S:g} s old, it no longer waits for a missing broker, unless it is a pull or a pop. If clientSendTimeoutMs is longer, its "
+    "value replaces that time. After a request is answered, it occupies no memory in the proxy.",
     source="ref:client#3; ref:refusals#4",
     upstream="a request to a dead broker runs into its timeout",
     modes=EVERYWHERE,
@@ -678,10 +696,12 @@ def _answer_is_due(history: History, request: RequestRead) -> float:
 
 @clause(
     "P-PXY-11",
-    "The proxy repeats no change of an operator, and no request but a heartbeat once a broker has served it. A repeated send has a mark."
-    " A one-way send is kept until a broker serves it, unless the proxy ends the client's connection first. No two-way request is"
-    " repeated for a Java client that has left. A connection moves to the next broker, unless it is of trmq's own client, has left a state"
-    " in its broker, or has used one opaque for two open requests.",
+    "When a broker fails, the proxy repeats a client's request at the next broker only if that is safe. The proxy never repeats a change "
+    "that an operator requested. It repeats no request that a broker has already served, except a heartbeat. It marks each repeated send "
+    "as a repeat. It keeps a one-way send until a broker serves it, unless the proxy closes the client's connection first. If a Java "
+    "client has closed its connection, the proxy repeats none of its requests that expect an answer. The proxy moves a client's "
+    "connection to the next broker, except in three cases: the client is trmq's own client, the connection has created a state in its "
+    "broker that the proxy cannot restore, or the client has used one request id (opaque) for two open requests.",
     source="ref:client#3; ref:refusals#4",
     upstream="a one-way send to a dead broker is lost",
     modes=EVERYWHERE,
@@ -717,10 +737,11 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-12",
-    "The proxy gives no pop to a slave of Apache's, whose promotion would skip the popped messages. A master and trmq's slave get a"
-    " client's pops, at least from the second on, and the proxy refuses none of those.",
+    "The proxy forwards no pop request to a slave that is an Apache broker, because that slave would skip the popped messages after its "
+    "promotion. A master, or a slave that is a trmq broker, gets a client's pop requests, at least from the second request on. The proxy "
+    "refuses no pop request for such a broker.",
     source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
-    upstream="its slave takes the pop",
+    upstream="its slave accepts the pop",
     modes=(*PAIRS, *ELECTED),
     faults=FAILOVER_FAULTS,
     mutants=("each_slave_gets_pops",),
@@ -734,7 +755,8 @@ def no_pop_at_apaches_slave(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-13",
-    "A client's reply to a broker's own request reaches that broker, under its opaque. It reaches no later broker.",
+    "If a broker sends a request to a client through the proxy, the client's reply reaches that broker, with the request id (opaque) that "
+    "the broker chose. The reply never reaches a broker to which the proxy has moved the connection since.",
     source="ref:client#3",
     upstream="a connection has only one broker",
     modes=EVERYWHERE,
@@ -761,8 +783,8 @@ def _during_outages(history: History, way: str) -> Iterator[tuple[MachineWentDow
 
 @clause(
     "P-PXY-14",
-    "With a proxy beside the application, no send fails when one of three machines is killed, loses its power, or stops and returns."
-    " Each message is delivered within 5 s.",
+    "If the application uses a sidecar proxy, no send fails when one of the cluster's three machines is killed, loses its power, or stops "
+    "and returns. Each message is delivered within 5 s.",
     source="ref:client#1",
     upstream="a client keeps the dead master's address for up to 30 s",
     modes=RAFT_MODE,
@@ -777,7 +799,8 @@ def an_own_proxy_hides_a_lost_machine(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-15",
-    "With the proxies of three machines as its name servers, no send of a client fails when one machine stops in order and returns.",
+    "If each of three machines runs a proxy, and a client uses these three proxies as its name servers, no send fails when one machine "
+    "shuts down cleanly and returns.",
     source="ref:client#1",
     upstream="its proxy needs a load balancer",
     modes=RAFT_MODE,
@@ -790,8 +813,9 @@ def a_listed_proxy_sends_its_clients_away(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-16",
-    "With that list and proxyOnEachMachine, a dead machine fails only the sends that it would fail without a proxy: those of an official"
-    " client to a master that was on it, until the client's second route poll.",
+    "If a client uses the proxies of three machines as its name servers, and proxyOnEachMachine is on, the death of a machine fails only "
+    "those sends that would also fail without a proxy. These are the sends from Apache's clients to a master that ran on the dead "
+    "machine, until the client has asked for the route a second time.",
     source="ref:client#1",
     upstream="each route names the proxy that has given it",
     modes=RAFT_MODE,
@@ -807,7 +831,8 @@ def a_list_is_no_worse_than_no_proxy(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-17",
-    "A proxy beside an application serves only loopback. Through it, a client can do only what the user of its own signature may.",
+    "A sidecar proxy serves only connections over the loopback interface. Through this proxy, a client can do only what is permitted to "
+    "the user with whose credentials the client itself has signed the request.",
     source="ref:grpc#2",
     upstream="its proxy needs a Super user",
     modes=EVERYWHERE,

@@ -1,16 +1,19 @@
 """# Raft: one leader and one log
 
-Both automatic modes rest on Raft (ref:articles#deployment-modes). The nodes of a controller keep their state in a Raft log. Brokers that
-vote use the same election, with the commit log as Raft's log: P-EL-1 to P-EL-6 judge them.
+Both modes with automatic failover are based on the Raft algorithm (ref:articles#deployment-modes). In controller mode, the controller's
+nodes store their state in a Raft log. In Raft mode, the brokers use the same election code, with the commit log as Raft's log. P-EL-1 to
+P-EL-6 check these brokers. On this page, a *member* of a Raft group is a controller node or a voting broker.
 
-These clauses hold while messages are lost, repeated and late, members crash before or after a write, and the members change one at a time.
-They also hold while one member at a time loses its disk. A group is *calm* if no fault is in force, and all members have applied the
-leader's log.
+These clauses apply even while network messages are lost, repeated or late, while members crash before or after a write, and while members
+are added or removed one at a time. They also apply while one member at a time loses its disk.
+
+A Raft group is *calm* if no fault is active, and all members have applied the leader's log. A member has *older records* than another
+member if its log starts at an earlier offset.
 
 **Not promised**:
 
-- A leader without a majority, or a first leader without all members.
-- Anything about a member that returns with an old copy of its disk, or that lies.
+- That a Raft group has a leader while no majority is available, or that it elects its first leader before all members are present.
+- Anything about a member that returns with an old copy of its disk, or that sends false information.
 """
 
 from __future__ import annotations
@@ -199,7 +202,7 @@ class FollowerDescribed(FeatureEvent):
 
 @dataclass
 class Committed:
-    """Model: the one log of the group. Each index has the entry that was first applied there, and the term of that moment."""
+    """Model: the one log of the Raft group. For each index, it has the entry that was first applied there, and the term of that moment."""
 
     entries: dict[int, tuple[object, int]] = field(default_factory=dict)
 
@@ -217,7 +220,7 @@ class Committed:
 
 @clause(
     "P-RAFT-1",
-    "A term has at most one leader.",
+    "Each Raft term has at most one leader.",
     source="ref:ha-semantics#P-RAFT-1",
     modes=ELECTED,
     mutants=("two_votes_in_one_term", "an_old_answer_counts_as_a_vote", "half_of_the_members_are_a_majority"),
@@ -231,7 +234,7 @@ def one_leader_per_term(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-2",
-    "A member's term and vote are durable before it sends the vote, unless a later term is durable by then.",
+    "Before a Raft member sends its vote, it has saved its term and this vote durably, unless it has already saved a later term.",
     source="ref:ha-semantics#P-RAFT-6",
     upstream="DLedger does not fsync its vote (ref:ha#H26)",
     modes=ELECTED,
@@ -244,7 +247,7 @@ def votes_are_durable(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-3",
-    "If two logs have an entry with the same index and term, they are equal up to that entry.",
+    "If two Raft logs have an entry with the same index and the same term, the two logs are equal up to that entry.",
     source="ref:ha-semantics#P-RAFT-3",
     modes=ELECTED,
     mutants=("entries_are_appended_to_any_log", "a_truncation_is_not_saved"),
@@ -261,7 +264,7 @@ def logs_match(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-4",
-    "A leader has every entry that was committed in its term or an earlier one.",
+    "A Raft leader has every entry that was committed in its own term or in an earlier term.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="not after power cuts at several members (ref:ha#H28), nor after the loss of a disk",
     modes=ELECTED,
@@ -286,7 +289,7 @@ def leaders_are_complete(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-5",
-    "All members apply the same entry at each index, and their state machines are equal after it.",
+    "All members of a Raft group apply the same entry at each index, and their state machines are equal after that entry.",
     source="ref:ha-semantics#P-RAFT-5",
     modes=ELECTED,
     mutants=("an_old_snapshot_is_installed",),
@@ -300,7 +303,7 @@ def state_machines_agree(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-6",
-    "A leader commits entries of earlier terms only together with an entry of its own term.",
+    "A Raft leader commits entries of earlier terms only together with an entry of its own term.",
     source="ref:ha-semantics#P-RAFT-7",
     upstream="DLedger commits old entries by count (ref:ha#H30)",
     modes=ELECTED,
@@ -313,7 +316,8 @@ def only_the_own_term_commits(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-7",
-    f"Within {CALMS_S:g} election timeouts after the last fault has ended, the group has a leader, and all members have applied its log.",
+    f"Within {CALMS_S:g} election timeouts after the last fault has ended, a Raft group has a leader, and all members have applied the "
+    "leader's log.",
     source="ref:ha-semantics#P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -326,8 +330,8 @@ def the_group_recovers(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-8",
-    "A leader commits an entry only after a majority of the members has made it durable. While a member keeps its disk, it drops no entry"
-    " of its present term.",
+    "A Raft leader commits an entry only after a majority of the members has saved that entry durably. A member removes no entry of its "
+    "current term from its log, unless it loses its disk.",
     source="ref:ha-semantics#P-RAFT-2, #P-RAFT-4",
     upstream="DLedger commits before any fsync (ref:ha#H28)",
     modes=ELECTED,
@@ -357,7 +361,8 @@ def has_entry(log: RaftLogSaved, index: int, term: int) -> bool:
 
 @clause(
     "P-RAFT-9",
-    "A member votes for one candidate in a term. Exception: a candidate that loses its disk may forget its vote for itself.",
+    "A Raft member votes for at most one candidate in each term. Exception: a candidate that loses its disk may forget that it voted for "
+    "itself.",
     source="ref:ha-semantics#P-RAFT-1, #P-RAFT-6",
     upstream="DLedger does not fsync its vote (ref:ha#H26)",
     modes=ELECTED,
@@ -375,7 +380,8 @@ def one_vote_per_term(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-10",
-    "A leader's check of its role fails if a later term had a leader when the check began. So a deposed controller answers nothing.",
+    "When a Raft leader checks whether it is still the leader, the check fails if a later term already had a leader when the check began. "
+    "So a controller node that has been replaced as the leader answers no request.",
     source="ref:ha-semantics#P-CTL-4",
     modes=ELECTED,
     mutants=("a_leader_confirms_itself",),
@@ -394,8 +400,10 @@ def the_deposed_are_not_confirmed(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-11",
-    f"A calm group replaces its leader within {REPLACED_S:g} election timeouts: if a minority with the leader dies or is cut off, if the"
-    " leader resigns or is unfit, and for a member that is named, is preferred or has older records. The old leader has stepped down.",
+    f"A Raft group that had no fault and no lagging member gets a new leader within {REPLACED_S:g} election timeouts in each of these "
+    "cases. First, a minority that includes the leader dies or is cut off. Second, the leader resigns or is unhealthy. Third, another "
+    "member should lead, because an operator has chosen it, it is the preferred leader, or its log has older records. By the end of that "
+    "time, the old leader has stepped down.",
     source="ref:ha-semantics#P-RAFT-8, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -408,7 +416,8 @@ def the_leader_is_replaced(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-12",
-    "The leader of a calm group keeps its role and its term while a minority of followers restarts, or is cut off and returns.",
+    "The leader of a Raft group keeps its role and its term while a minority of followers restarts, or is cut off and returns. This "
+    "applies if the group had no fault and no lagging member before.",
     source="ref:ha#7.4",
     modes=ELECTED,
     mutants=("a_campaign_needs_no_pre_vote",),
@@ -423,8 +432,9 @@ def followers_depose_no_leader(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-13",
-    f"A majority that needs the vote of a rebooted member elects nobody for {ALL_VOTES_S:g} s, unless all members vote. The missing one may"
-    f" have records that the reboot took. Any majority elects within {REPLACED_S:g} election timeouts after that wait, or without it.",
+    f"If a majority needs the vote of a member whose machine has rebooted, it elects no leader for {ALL_VOTES_S:g} s, unless all members "
+    "vote. The reason is that an absent member may have records that the rebooted member has lost. Any majority elects a leader within "
+    f"{REPLACED_S:g} election timeouts, counted from the end of that wait if the wait applies.",
     source="ref:ha#H28",
     upstream="DLedger does not wait after a reboot",
     modes=ELECTED,
@@ -439,10 +449,12 @@ def rebooted_votes_wait_for_all(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-14",
-    "A winner trusts the offsets of consumers only if a majority that has lost no records has elected it, and never in the first election"
-    " after a forced switch. Otherwise it trusts them if no voter has lost records.",
+    "The winner of an election trusts the consumers' offsets only if it was elected by a majority of voters that have lost no records. A "
+    "winner that trusts the offsets assumes that its own log has all committed records. The winner never trusts the offsets in the first "
+    "election after a forced switch (see the page `sites`). In any other election, the winner does trust them if no voter has lost "
+    "records.",
     source="ref:ha#H28",
-    upstream="it always trusts them",
+    upstream="a new master always trusts the consumers' offsets",
     modes=ELECTED,
     mutants=("a_winner_trusts_any_voter",),
 )
@@ -456,9 +468,10 @@ def winners_know_their_doubts(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-15",
-    "A group elects nobody while its best log may be missing: a new group has not reached all members and standbys, a needed voter has lost"
-    " records and has not reached all others, or a majority has returned empty and no operator has consented. Within"
-    f" {REPLACED_S:g} election timeouts after that, a member with the best log leads.",
+    "A Raft group elects no leader while the member with the best log may be absent. That is so in three cases. First, a new group has "
+    "not yet reached all its members and standbys. Second, a voter that is needed for the majority has lost records, and has not yet "
+    "reached all other members. Third, a majority has restarted with empty data directories, and no operator has confirmed the possible "
+    f"loss. Within {REPLACED_S:g} election timeouts after such a case has ended, a member with the best log is the leader.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="DLedger lets an empty member vote at once",
@@ -472,10 +485,11 @@ def the_best_log_is_awaited(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-16",
-    "If the leader of a calm group dies and one follower has older records than the others, that one is the next leader. Under another,"
-    " consumers would skip those records. Exception: its requests do not reach a majority.",
+    "If the leader dies, and one follower's log has older records than the logs of the other followers, that follower becomes the next "
+    "leader. Under any other leader, consumers would skip those older records. This applies if the Raft group had no fault and no lagging "
+    "member before. Exception: that follower's requests do not reach a majority.",
     source="ref:ha#H1",
-    upstream="the start of a log does not count",
+    upstream="an election ignores where a log starts",
     modes=ELECTED,
     mutants=("older_records_do_not_count",),
 )
@@ -489,8 +503,9 @@ def older_records_lead_first(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-17",
-    "In most failovers, a calm group with quick disks has a new leader within half an election timeout if the old one resigns or its"
-    " process dies, and within two if it falls silent.",
+    "In most failovers, a Raft group has a new leader within half an election timeout if the old leader resigns or its process dies. If "
+    "the old leader goes silent without closing its connections, most failovers take at most two election timeouts. This applies if the "
+    "group's disks are fast, and the group had no fault and no lagging member before.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -504,8 +519,9 @@ def failovers_are_quick(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-18",
-    "A transfer that fails stops appends for one election timeout. The leader begins the next by itself only after"
-    f" {TRANSFER_PAUSE} more. It begins none for a preferred member that is far behind, or lacks its older records.",
+    "If a leadership transfer fails, the leader appends nothing to its log for one election timeout. The leader begins the next transfer "
+    f"by itself only after {TRANSFER_PAUSE} more election timeouts. It begins no transfer to the preferred member if that member is far "
+    "behind, or lacks older records that the leader has.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -520,9 +536,10 @@ def transfers_stop_appends_briefly(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-19",
-    "A leader keeps its role and its term through a silence of half an election timeout, and if a member cannot take over. It also keeps"
-    " them beside a follower with older records if an operator has named it, or if its own retention has deleted those since its election."
-    " An earlier leader's request to take over does not depose it.",
+    "A Raft leader keeps its role and its term if its messages are interrupted for half an election timeout, or if the member that should "
+    "replace it cannot take over. A follower whose log has older records does not replace the leader in two cases: an operator has chosen "
+    "this leader, or the leader's own retention has deleted those records since its election. If an earlier leader had asked a member to "
+    "take over, and that request arrives late, the current leader also stays.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -538,10 +555,11 @@ def a_sound_leader_stays(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-20",
-    "A winner serves no consumer while a voter with older records catches up to take over. It waits for that voter for"
-    f" {INTERIM_TIMEOUTS} election timeouts. Without such a voter, it serves within one.",
+    "The winner of an election serves no consumer while another voter, whose log has older records, catches up in order to become the "
+    f"master. The winner waits for that voter for {INTERIM_TIMEOUTS} election timeouts. If there is no such voter, the winner serves "
+    "consumers within one election timeout.",
     source="ref:ha#H1",
-    upstream="the start of a log does not count",
+    upstream="an election ignores where a log starts",
     modes=("vote",),
     mutants=("an_interim_master_serves_reads",),
 )
@@ -555,9 +573,9 @@ def interim_masters_serve_no_reads(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-21",
-    f"A voter that takes over and cannot commit steps down within {QUORUM_S:g} s, or as many election timeouts if that is longer. After"
-    f" that, or after losing the vote of a transfer, it deposes no master for {DECLINES_S:g} s, even if it is preferred. That time doubles"
-    " with each failure.",
+    f"If a voter becomes the master and cannot commit, it steps down within {QUORUM_S:g} s, or within {QUORUM_S:g} election timeouts if "
+    "that is longer. After that, or after it has lost the election of a leadership transfer, this voter replaces no working master for "
+    f"{DECLINES_S:g} s, even if it is the preferred master. That waiting time doubles with each failure.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -575,9 +593,10 @@ def failing_voters_give_way(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-22",
-    f"A winner keeps its role while its promotion advances, or if that takes under {QUORUM_S:g} s. The group then commits within"
-    f" {REPLACED_S:g} election timeouts after the time of that promotion, also after a master has given up its role. If each promotion"
-    f" stalls for up to 12 s, it commits within {SLOW_PROMOTIONS_S:g} s.",
+    "The winner of an election keeps its role while its promotion to master makes progress, or if the promotion takes less than "
+    f"{QUORUM_S:g} s. The broker group then commits within the time of that promotion plus {REPLACED_S:g} election timeouts. This is also "
+    "true after a master has given up its role. If each winner's promotion makes no progress for up to 12 s, the group commits within "
+    f"{SLOW_PROMOTIONS_S:g} s.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -597,8 +616,9 @@ def slow_winners_get_time(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-23",
-    "A transfer begins exactly if the leader is asked, its target is a follower, and none to another member is running. It ends when its"
-    " target is lost or removed. The leader knows which followers have answered within an election timeout, and which decline its role.",
+    "A requested leadership transfer begins if and only if the request goes to the leader, the target is a follower, and no transfer to "
+    "another member is running. The transfer ends when its target is lost or is removed from the group. The leader knows which followers "
+    "have answered within the last election timeout, and which followers decline to become the leader.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,

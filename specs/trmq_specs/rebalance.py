@@ -1,30 +1,31 @@
-"""# Rebalancing: how a group divides its queues
+"""# Rebalancing: how a consumer group divides its queues
 
-Consumers run on several machines, in clustering or broadcasting mode (ref:articles#components). If brokers fail, others take over and
-consumption continues (ref:articles#continuity).
+Consumers run on several machines, in clustering or broadcasting mode (ref:articles#components). If brokers fail, other brokers take over
+and consumption continues (ref:articles#continuity).
 
-The members of a group do not talk to each other. Each asks a broker for the member list, sorts queues and members, and computes its share
-with the same function. The shares fit together as long as all members see the same two lists. A member rebalances when a broker reports a
-join or leave, when a route changes, and every 20 s. Until all members have done so, a queue may have two owners (its messages may arrive
-twice) or none (they wait).
+The consumers of a consumer group do not talk to each other. Each consumer asks a broker for the list of the group's consumers, sorts the
+queues and the consumers, and computes its share of the queues with the same function. The shares fit together as long as all consumers see
+the same two lists. A consumer rebalances when a broker reports that a consumer has joined or left, when a route changes, and every 20 s.
+Until all consumers have rebalanced, a queue may have two owners (its messages may arrive twice) or no owner (its messages wait).
 
-In an orderly group a queue never has two owners. The old owner first finishes its current message, however long that takes, and the new
-owner waits. The locks of a dead member expire after 60 s.
+In an orderly consumer group, a queue never has two owners. The old owner first finishes its current message, however long that takes, and
+the new owner waits. The locks of a dead consumer expire after 60 s.
 
-A fault of any broker can unsettle a group: a client counts as a member while any master lists it, and a broker group that leaves a route
-changes all shares. That holds for the queues of the retry topic too.
+A fault of any broker can disturb the assignment of a consumer group's queues, for two reasons. A client counts as a consumer of the group
+while any master lists it. And if a broker group leaves a topic's route, the shares of all consumers change. This applies to the queues of
+the group's retry topic too.
 
 Other sources: `RebalanceImpl` and `AllocateMessageQueueAveragely` of Apache RocketMQ 5.4.0; ref:client#5.
 
 **Not promised**:
 
-- That no message arrives twice while queues move.
-- That a queue of an orderly group moves quickly while a handler is working on one of its messages.
-- Shares with equal numbers of messages.
-- That a member whose machine goes silent is removed in less than 120 s.
-- Anything while members and brokers cannot reach each other.
-- Anything if the members of a group subscribe to different topics or use different strategies.
-- That strategies which omit queues (by configuration, by machine room) assign all queues.
+- That no message arrives twice while queues move between consumers.
+- That a queue of an orderly consumer group moves quickly while a handler is working on one of its messages.
+- That the consumers' shares contain equal numbers of messages.
+- That a consumer whose machine goes silent is removed from its group in less than 120 s.
+- Anything while consumers and brokers cannot reach each other.
+- Anything if the consumers of one group subscribe to different topics, or use different allocation strategies.
+- That all queues are assigned under a strategy that omits queues (allocation by configuration, or by machine room).
 """
 
 from __future__ import annotations
@@ -98,7 +99,8 @@ class ClusterHealth:
 
 
 class MessagesInProgress:
-    """Model: the messages that applications are handling. In an orderly group such a message keeps its queue from the new owner."""
+    """Model: the messages that applications are handling. In an orderly consumer group, such a message keeps its queue from moving to the
+    new owner."""
 
     def __init__(self) -> None:
         # (consumer group, member, broker group, queue) → since when the member is handling a message of that queue
@@ -133,7 +135,7 @@ def missed_s(event: ConsumerLeft, orderly: bool) -> float:
 
 
 class Membership:
-    """Model: the members of each group, their queues, and the time since which the group is stable."""
+    """Model: the consumers of each consumer group, their queues, and the time since which the group is stable."""
 
     def __init__(self) -> None:
         self.members: dict[str, dict[str, Held]] = {}  # consumer group → member → its queues
@@ -176,7 +178,8 @@ class Membership:
 
 @clause(
     "P-REB-1",
-    "A member's share depends only on the sorted queues and the sorted members, and every queue goes to exactly one member.",
+    "The queues that a consumer gets in a rebalance depend only on the sorted list of queues and the sorted list of the group's "
+    "consumers. If all consumers use the same two lists, every queue goes to exactly one consumer.",
     source=AVERAGELY,
     mutants=("allocation_depends_on_who_asks", "allocation_forgets_the_rest"),
 )
@@ -192,10 +195,12 @@ def shares_fit_together(history: History) -> Witnesses:
 
 @clause(
     "P-REB-2",
-    "While its brokers serve it, every queue has exactly one owner 21 s after the group became stable. It is stable from the last join, "
-    "leave or crash of a member; 130 s after a member fell silent; and 40 s after a new topic, a node's start or stop, or the end of a "
-    "pause or a lasting fault. Each node counts, in any broker group, except for the consumers of other groups. An orderly group also "
-    "waits for its messages in progress, and 60 s for a dead member's locks.",
+    "When a consumer group has been stable for 21 s, and its brokers serve it, every queue belongs to exactly one of its consumers. The "
+    "group is stable from the latest of three moments. The first is the last time that a consumer joined, left or crashed. The second is "
+    "130 s after a consumer went silent without closing its connection. The third is 40 s after a topic was created, a node started or "
+    "stopped, or a pause or a fault of a link, a disk or a clock ended. Here every node counts, in any broker group, except for the "
+    "consumers of other consumer groups. An orderly group also waits for the messages that its consumers are handling, and waits 60 s for "
+    "the locks of a dead consumer.",
     source=REBALANCE,
     kind="eventually",
     mutants=("nobody_looks_again", "the_dead_stay_members"),
@@ -213,7 +218,11 @@ def every_queue_has_one_owner(history: History) -> Witnesses:
         membership.step(event)
 
 
-@reachable("P-REB-R1", "Two members can hold one queue during a rebalance.", source=f"{REBALANCE}; {CLUSTERED}")
+@reachable(
+    "P-REB-R1",
+    "During a rebalance, two consumers of one consumer group can own the same queue at the same time.",
+    source=f"{REBALANCE}; {CLUSTERED}",
+)
 def held_twice(history: History) -> Iterator[object]:
     membership = Membership()
     for event in history.events:

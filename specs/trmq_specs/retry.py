@@ -1,23 +1,26 @@
 """# Failed messages: retries and dead letters
 
-No message is lost (ref:articles#reliability), not even one that the application failed to handle. The consumer sends it back to the broker.
-The broker stores a copy in the group's retry topic, with a delay that grows with each try (10 s, 30 s, 1 min ... 2 h). After the maximum
-number of retries (16), the copy becomes a dead letter and is not tried again.
+No message is lost (ref:articles#reliability), not even a message that the application failed to handle. The consumer returns such a message
+to the broker, with a request that is called a *send-back*. The broker stores a copy in the consumer group's retry topic, with a delay that
+grows with each try (10 s, 30 s, 1 min ... 2 h). After the maximum number of retries (16), the copy becomes a dead letter and is not tried
+again.
 
-The copy keeps body, keys and UNIQ_KEY, and names the original message. If the broker does not accept the send-back, the consumer sends the
-message to the retry topic itself. If that also fails, it handles the message again locally after 5 s.
+The copy has the same body, message keys and message id (UNIQ_KEY), and refers to the original message. If the broker does not accept the
+send-back, the consumer itself sends the message to the retry topic. If that send also fails, the consumer handles the message again locally
+after 5 s.
 
-A send-back is *confirmed* when the broker has answered with success, and its copy is as safe as requested. It is *in doubt* if it is not
-confirmed, or if the member or the queue's master was down or had a fault at that time or in the 40 s before.
+A send-back is *confirmed* when the broker has answered with success, and the stored copy is as safe as requested. A send-back is *in doubt*
+if it is not confirmed. It is also in doubt if the consumer or the queue's master was down or had a fault at that time, or in the 40 s
+before.
 
 Other sources: `AbstractSendMessageProcessor#consumerSendMsgBack` and `ConsumeMessageConcurrentlyService` of Apache RocketMQ 5.4.0;
 ref:ha-semantics#P-RTY-1, #P-RTY-2; ref:client#6.
 
 **Not promised**:
 
-- The order of retried messages.
+- That retried messages arrive in any particular order.
 - That a message is not handled twice when the answer to a send-back is lost (P-DUP-R5).
-- That the handler gets a message no more often than its retries allow, while no broker takes it back.
+- That the limit of retries is obeyed while no broker accepts the send-back. The handler may then get the message more often.
 - Anything for orderly consumers (they retry locally) or broadcasting consumers (they drop a failed message).
 """
 
@@ -61,7 +64,7 @@ LOCALLY_S = 25.0
 
 
 class Tries:
-    """Model: the send-backs of each message, and how often it can have been tried before."""
+    """Model: the send-backs of each message, and how many tries the message can have had before each delivery."""
 
     def __init__(self) -> None:
         self.back: dict[tuple[str, str, int], list[SendBackReceived]] = {}  # (group, message, which try comes next)
@@ -80,7 +83,7 @@ class Tries:
 
 
 class SendBacks:
-    """Model: the send-backs that no broker has confirmed, and the faults that can keep one or its answer from arriving."""
+    """Model: the send-backs that no broker has confirmed, and the faults that can prevent a send-back or its answer from arriving."""
 
     def __init__(self) -> None:
         self.unconfirmed: dict[tuple[str, str], list[SendBackReceived]] = {}  # by (consumer group, message)
@@ -131,8 +134,9 @@ def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None
 
 @clause(
     "P-RTY-1",
-    "A message that was sent back after k tries arrives as try k+1, and not before the delay of level 3+k (or the requested level). "
-    "Exception: the clock of a single broker was set (P-TMR-1).",
+    "If a consumer returns a failed message to the broker after k tries, the message arrives again as try k+1. It does not arrive before "
+    "the delay of level 3+k has elapsed, or the delay of the level that the consumer requested. Exception: the message may arrive early "
+    "if the broker is the only broker of its group, and its wall clock was set (P-TMR-1).",
     source=SEND_BACK,
     mutants=("retry_level_off_by_one", "retry_keeps_the_count"),
 )
@@ -148,8 +152,9 @@ def never_before_its_delay(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-2",
-    "If no broker accepts a send-back, the consumer handles the message again within 25 s. No commit passes it before that. This ends "
-    "when the consumer leaves or gives up the queue, or another member takes it.",
+    "If a consumer cannot return a failed message for a retry because no broker accepts it, the consumer itself handles the message again "
+    "within 25 s. Until then, the consumer commits no offset beyond that message. This promise ends when the consumer leaves its group or "
+    "gives up the queue, or when another consumer takes over the queue.",
     source=CONCURRENTLY,
     kind="eventually",
     mutants=("sendback_failure_passes_offset", "sendback_failure_is_forgotten"),
@@ -210,9 +215,10 @@ def again_from_here(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-3",
-    "After an accepted send-back the message is a dead letter, or arrives within 2 s once it is due and its group has been stable "
-    "(P-REB-2) for 30 s. So a fault in any broker group defers it, and one at another group's consumer does not. Exception: faults "
-    "destroyed every copy that the answer promised (P-LOSS-1).",
+    "After a broker has accepted a failed message for a retry, the message either becomes a dead letter or is delivered again on time. On "
+    "time means within 2 s, once the retry is due and the consumer group has been stable (P-REB-2) for 30 s. So a fault in any broker "
+    "group can postpone the retry, but a fault at a consumer of another consumer group cannot. Exception: faults destroyed every copy of "
+    "the retry that the broker's answer promised (P-LOSS-1).",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
@@ -244,10 +250,13 @@ def comes_again(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-4",
-    "After its last try a message becomes a dead letter, with body, UNIQ_KEY and origin, and no later try follows. Each confirmed final "
-    "send-back stores exactly one, as safely as a send (P-LOSS-1). An unconfirmed one stores at most one, and a stable group makes up "
-    "for it within 60 s. Exception: after a send-back in doubt, its member may repeat its own copy once, and the stored copy may still "
-    "come; so may a duplicate of an earlier try (P-DUP-3, P-DUP-4).",
+    "After its last try has failed, a message becomes a dead letter, and no later try follows. The dead letter has the message's body, "
+    "its message id (UNIQ_KEY) and a reference to the original. The consumer causes this with a final send-back, the request that returns "
+    "a failed message to the broker. Each final send-back that the broker confirms stores exactly one dead letter, as safely as a send "
+    "(P-LOSS-1). An unconfirmed final send-back stores at most one dead letter, and a stable consumer group (P-REB-2) creates a missing "
+    "dead letter within 60 s. Exception: after a send-back that is in doubt (it is unconfirmed, or the consumer or the master had a "
+    "recent fault), the consumer may handle its own copy once more, and the copy that the broker stored may still arrive. A duplicate of "
+    "an earlier try may also still arrive (P-DUP-3, P-DUP-4).",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

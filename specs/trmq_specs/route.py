@@ -1,10 +1,11 @@
 """# Routes and name servers
 
-A name server accepts registrations and checks that brokers are alive. Name servers do not talk to each other, but each has all routes
-(ref:articles#components). A broker registers with all of them, so discovery works while some are down (ref:articles#name-servers).
+A name server accepts the registrations of brokers, and checks that the brokers are alive. Name servers do not talk to each other, but each
+has all routes (ref:articles#components). A broker registers with all name servers, so clients find the brokers even while some name servers
+are down (ref:articles#name-servers).
 
-A route therefore names exactly the brokers that have registered and not expired. A name server does not store routes on disk. After a
-restart it learns them from the brokers, which register as soon as they have reconnected.
+A route therefore lists exactly the brokers whose registrations have not expired. A name server does not store routes on disk. After a
+restart it learns the routes from the brokers, which register as soon as they have reconnected.
 
 Other sources: `RouteInfoManager` and `BrokerOuterAPI#registerBrokerAll` of Apache RocketMQ 5.4.0; ref:name-server#3 to #7.
 
@@ -13,8 +14,8 @@ Other sources: `RouteInfoManager` and `BrokerOuterAPI#registerBrokerAll` of Apac
 - That a client's route is current. Clients refresh routes every 30 s and after a failure.
 - That name servers agree at every moment.
 - That a name server knows a broker that cannot reach it.
-- That a broker which died silently leaves the routes before its timeout.
-- That a promoted slave has a topic that the old master created in its last moment, before any message.
+- That a broker which died without closing its connections leaves the routes before its timeout.
+- That a promoted slave has a topic that the old master created in its last moment, before any message was sent to that topic.
 """
 
 from __future__ import annotations
@@ -61,7 +62,8 @@ COPIED_S = 65.0
 
 
 class Registrations:
-    """Model: the registrations at one name server. Addresses and ids match one to one. An older state version replaces no broker."""
+    """Model: the registrations at one name server. Each address has one broker id, and each id has one address. A registration with an
+    older state version replaces no broker."""
 
     def __init__(self) -> None:
         self.live: dict[tuple[str, int], BrokerRegistered] = {}  # by (broker group, broker id); expired ones stay, see `held`
@@ -118,8 +120,9 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
 
 @clause(
     "P-RT-1",
-    "A route names only addresses that are registered now, within the times of P-RT-2, and no address under two ids. Exception: a slave "
-    "may stand in for a missing master. A registration whose connection ends at once may leave the earlier one in place.",
+    "A route lists only the addresses of brokers that are registered now, apart from the delays that P-RT-2 allows. A route lists no "
+    "address under two broker ids. Exception: a slave may be listed in place of a missing master. If a broker's connection ends at the "
+    "moment at which it registers, the name server may keep the earlier registration that the new one would have replaced.",
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )
@@ -134,8 +137,9 @@ def routes_name_the_registered(history: History) -> Witnesses:
 
 @clause(
     "P-RT-2",
-    "A broker leaves the routes within 5 s after its connection ends. A silent broker leaves within its timeout plus 5 s. Exception: its "
-    "earlier registration is still in place (P-RT-1).",
+    "A name server removes a broker from its routes within 5 s after the broker's connection ends. If a broker goes silent without "
+    "closing its connection, the name server removes it within the broker's timeout plus 5 s. Exception: the name server has kept an "
+    "earlier registration of that broker, as P-RT-1 allows.",
     source=ALIVE,
     kind="eventually",
     mutants=("lost_links_stay", "nobody_expires"),
@@ -151,7 +155,9 @@ def the_gone_leave(history: History) -> Witnesses:
 
 @clause(
     "P-RT-3",
-    "A registration with an older state version does not replace the live holder of an id; a group without a master is not writable.",
+    "If a live broker is registered under a broker id, a registration with an older state version does not replace it. The state version "
+    "is a number in the registration that tells a newer master from an older one. A route never shows a broker group without a master as "
+    "writable.",
     source=f"{MANAGER}#registerBroker",
     mutants=("older_state_replaces", "slaves_are_writable"),
 )
@@ -167,9 +173,10 @@ def the_older_does_not_replace(history: History) -> Witnesses:
 
 @clause(
     "P-RT-4",
-    "Within 1 s a name server's route lists every registered member of each group that has a master, independently of other name servers. "
-    "This covers a topic that was listed under that master. It excludes one that was deleted there, or whose master has lost its disk, "
-    "until 65 s after it is created again. A standby, or a broker of a replaced generation, is no member (P-SITE-1, P-SITE-4).",
+    "If a broker group has a master, a name server's route lists each of the group's brokers within 1 s after it has registered, "
+    "independently of the other name servers. This applies to each topic that a route has already listed under that master. If the topic "
+    "was deleted in that broker group, or the master has lost its disk, the clause applies only from 65 s after the topic is created "
+    "again. A standby, or a broker that a forced switch has replaced, does not count as a broker of the group here (P-SITE-1, P-SITE-4).",
     source=WHOLE,
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),
@@ -220,8 +227,9 @@ def emptied_masters(history: History) -> list[tuple[float, str]]:
 
 @clause(
     "P-RT-5",
-    "A broker registers with every name server, and again within 10 s with one that lost its tables. The time begins when no pause or "
-    "lasting fault is left, except in other broker groups. This covers the topics of P-RT-4.",
+    "A broker registers with every name server. If a name server has lost its registrations, as in a restart, the broker registers with "
+    "it again within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active, except in other "
+    "broker groups. This applies to the same topics as P-RT-4.",
     source=ALL,
     kind="eventually",
     mutants=("registers_at_one_only", "registers_once"),
@@ -265,8 +273,9 @@ def every_name_server_is_told(history: History) -> Witnesses:
 
 @clause(
     "P-RT-6",
-    "Sends succeed while one of several name servers is up, also for a producer that starts during that time. This requires a master, a "
-    "send without a fixed queue, and no pause or fault of a link or disk.",
+    "Sends succeed while at least one of several name servers is running, even for a producer that starts while the others are down. This "
+    "requires that a master is running, that the application does not choose the queue, that no process is paused, and that no link or "
+    "disk has a fault.",
     source=SOME_DOWN,
     kind="eventually",
     mutants=("one_name_server_is_asked",),
@@ -297,8 +306,9 @@ def one_name_server_is_enough(history: History) -> Witnesses:
 
 @clause(
     "P-RT-7",
-    "Of two masters of one group, the later one stays. The other stops accepting messages within 10 s, once no pause or lasting fault is "
-    "left, except in other broker groups.",
+    "If two brokers of one broker group both run as the master, the one that became the master later keeps that role. The other master "
+    "stops accepting messages within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active, "
+    "except in other broker groups.",
     source="org.apache.rocketmq.remoting.protocol.DataVersion#stateVersion; ref:design#D7",
     kind="eventually",
     mutants=("replaced_masters_go_on", "a_new_master_looks_like_the_old"),
@@ -324,9 +334,9 @@ def the_older_master_gives_way(history: History) -> Witnesses:
 
 @clause(
     "P-RT-8",
-    "A master that started while its group had no other master is in the routes after 200 s, whichever broker was the master before. The "
-    "time begins again after a fault as in P-RT-5, or a name server's start. This covers a topic that was listed 65 s before the "
-    "master's start, unless P-RT-4 excludes it.",
+    "If a master starts while its broker group has no other master, the routes list it after at most 200 s, whichever broker was the "
+    "master before. The 200 s begin again when a name server starts, and after each pause or fault that counts in P-RT-5. This applies to "
+    "each topic that a route had listed at least 65 s before the master's start, unless P-RT-4 excludes that topic.",
     source=f"{MANAGER}#registerBroker; ref:design#D7",
     kind="eventually",
     mutants=("masters_give_way_for_good",),

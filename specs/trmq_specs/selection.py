@@ -1,22 +1,23 @@
 """# Queue selection: which broker gets a message
 
-A topic has queues on several broker groups. If one master is down, the producer sends to the others (ref:articles#sending).
+A topic has queues on several broker groups. If one master is down, the producer sends to the other masters (ref:articles#sending).
 
-A producer uses the writable queues in turn. After a failure it takes another broker if there is one, and for a while it starts new sends at
-other brokers. If all brokers are bad, it still tries one, because a send without an attempt certainly fails.
+A producer uses the writable queues in turn. After a failed attempt it tries another broker if there is one, and for a while it also starts
+new sends at other brokers. A broker is *bad* if the producer knows that it is unreachable (or slow, if the user has enabled that). If all
+brokers are bad, the producer still tries one of them, because a send without an attempt certainly fails.
 
-A producer therefore returns to a failed broker when the only other one is unreachable. Apache's client does the same: `TopicPublishInfo`
-avoids only the broker that failed last, and `MQFaultStrategy` takes any broker when no other is available or reachable. The history does
-not show a failed connect as an attempt, but it shows which brokers the producer knows to be bad.
+So a producer returns to a failed broker when the only other broker is unreachable. Apache's Java client does the same: `TopicPublishInfo`
+avoids only the broker that failed last, and `MQFaultStrategy` chooses any broker when no other is available or reachable. The history of a
+run does not show a failure to connect as an attempt, but it shows which brokers the producer knows to be bad.
 
 Other sources: these two classes of Apache RocketMQ 5.4.0; ref:client#3.
 
 **Not promised**:
 
-- That the producer avoids a slow broker, unless the user enabled that.
-- That a send to a machine that has just gone silent succeeds. It may wait until its timeout.
-- Order across a change of broker.
-- An equal number of messages in every queue.
+- That the producer avoids a slow broker, unless the user has enabled that.
+- That a send to a machine that has just gone silent succeeds. The send may wait until its timeout.
+- That messages stay in order when the producer changes to another broker.
+- That every queue gets the same number of messages.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class QueueChosen(FeatureEvent):
 
 
 class Choice:
-    """Model: a message may go to any writable broker not yet tried for it, preferably to one that is not known to be bad."""
+    """Model: a message may go to any writable broker that was not yet tried for it, preferably to a broker that is not known to be bad."""
 
     def __init__(self) -> None:
         self.tried: dict[str, set[str]] = {}  # message → the broker groups of its attempts
@@ -103,7 +104,8 @@ class Choice:
 
 
 class Silences:
-    """Model: until when a send may wait in vain at each master, because nothing has told the producer that its connection is dead."""
+    """Model: for each master, until when a send to it may wait in vain, because nothing has told the producer that its connection is
+    dead."""
 
     def __init__(self) -> None:
         self.until: dict[str, float] = {}  # node → the end of its silence
@@ -137,8 +139,9 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
 
 @clause(
     "P-Q-1",
-    "A producer uses the writable queues in turn. After a failure it takes another broker, if one is not known to be bad. That excludes a "
-    "send to a named queue, and a retry that stays in its group (P-ONCE-3).",
+    "A producer uses the writable queues of a topic in turn. After a failed attempt, it sends the message to another broker, if there is "
+    "one that it does not know to be unreachable (or slow, if the avoidance of slow brokers is enabled). Exceptions: the application has "
+    "chosen the queue; or the producer is configured to retry in the same broker group (P-ONCE-3).",
     source=OTHERS,
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
@@ -150,8 +153,9 @@ def another_broker_after_a_failure(history: History) -> Witnesses:
 
 @clause(
     "P-Q-2",
-    "A broker known to be unreachable (or slow, if that is enabled) is not the first choice while another broker is good. That excludes a "
-    "send that had to wait before its first attempt.",
+    "If a producer knows that a broker is unreachable, it does not make the first attempt of a send there while another broker is good. "
+    "The same applies to a slow broker, if the avoidance of slow brokers is enabled. Exception: the send had to wait before its first "
+    "attempt.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("bad_ones_first",),
     modes=("masters",),
@@ -168,10 +172,11 @@ def bad_ones_wait(history: History) -> Witnesses:
 
 @clause(
     "P-Q-3",
-    "If one master is stopped or killed and another group's master runs, a send without a fixed queue succeeds, unless meanwhile any "
-    "node is paused or has a fault of a link or disk, or any master is silent. A master is silent after its machine fails, or if it stops "
-    "within 35 s of its return from that: until it starts, and for at most 160 s. "
-    "A producer that stays with its group may get an unknown outcome.",
+    "If one master is stopped or killed, and the master of another broker group is running, a send succeeds, provided that the "
+    "application does not choose the queue. Exception: during the send, any node is paused, or has a fault of a link or a disk. The "
+    "clause also does not apply while any master is silent, which means that its machine has failed, or that it has stopped within 35 s "
+    "after its return from such a failure. A master counts as silent until it starts again, and for at most 160 s. If a producer is "
+    "configured to retry in the same broker group (P-ONCE-3), its send may end with an unknown outcome.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),
@@ -206,10 +211,11 @@ def sends_get_through(history: History) -> Witnesses:
 
 @clause(
     "P-Q-4",
-    "While its timeout lasts, a send of trmq's producer without retry_in_group goes on until it is stored, is finally refused, or has had "
-    "1 + retries tries. With retry_not_ok, only SEND_OK counts as stored. A send to a fixed queue has one try, or two if its queue was "
-    "removed. A try does not count if it met a change of master, a rate limit or a moved queue. Connecting leaves each later try an equal "
-    "share of the time. The outcome is called unknown exactly if a failed try may have stored the message.",
+    "Without retry_in_group, trmq's producer tries a send until the message is stored, a broker refuses it finally, 1 + retries tries are "
+    "used, or the timeout ends. With retry_not_ok, only SEND_OK counts as stored. If the application chose the queue, the send has one "
+    "try, or two tries if that queue was removed. A try does not count if it failed because of a change of master, a rate limit or a "
+    "moved queue. To connect, a try may use only its equal share of the remaining time, so that each later try has a share too. The "
+    "producer reports the outcome as unknown if and only if a failed try may have stored the message.",
     source="org.apache.rocketmq.client.impl.producer.DefaultMQProducerImpl",
     mutants=("a_rate_limit_uses_up_a_try",),
     upstream="each try counts",
@@ -234,10 +240,11 @@ def a_send_has_its_tries(history: History) -> Witnesses:
 
 @clause(
     "P-Q-5",
-    "Each try of trmq's producer goes to a broker that this send has not tried, that is up, and that is not known to be slow. If there is "
-    "none, it accepts first a slow broker, then one that is down, and last one that it has tried. A tried broker counts as new if it "
-    "answers while all others are silent. That excludes a send to a fixed queue, a repeat that waits for its group's next master, a retry "
-    "with retry_in_group, and a try that finds its broker's window full.",
+    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be slow. "
+    "If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that this "
+    "send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. Exceptions: the "
+    "application has chosen the queue; the try is a repeat that waits for the next master of its broker group; the try is a retry with "
+    "retry_in_group; or the client's send window (its limit of sends in flight) for the chosen broker is full.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("a_timeout_is_forgotten",),
     upstream="avoids only the broker that failed last",

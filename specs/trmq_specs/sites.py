@@ -1,21 +1,25 @@
 """# Sites: a standby for the loss of a data centre
 
-The worst fault of the articles destroys one machine (ref:articles#deployment-modes). A group that votes can also outlive its site. Its
-*standbys* copy the log without a vote. An operator can *switch* the vote to other brokers. A *planned* switch needs a master. A *forced*
-one needs only the new voters, and begins a *generation*: the high part of each later epoch.
+The worst fault in the articles destroys one machine (ref:articles#deployment-modes). A broker group in Raft mode can also survive the loss
+of its *site*, which means its data centre. For that it has *standbys*: brokers that copy the commit log but do not vote. With a *switch*,
+an operator makes other brokers the voters. A *planned* switch needs a running master. A *forced* switch needs only the new voters, and
+begins a new *generation*. The generation is a number that is stored in the high part of each later epoch number. After a forced switch, a
+*resend* sends those messages again that only the old brokers had.
 
-The group is *settled* when all brokers run and have the same voters, generation and log, one is the master, and no switch is unfinished.
-Apart from forced switches, the clauses require faults that the group survives; the page `elections` lists them.
+A broker group is *settled* when all its brokers run and have the same list of voters, the same generation and the same log, one broker is
+the master, and no switch is unfinished. Apart from forced switches, the clauses require that the group survives its faults. The page
+`elections` lists the faults that a group survives.
 
 **Not promised**:
 
-- That a site stops acknowledging while it is cut off with its own clients. These messages come back only by a resend.
-- That the later of two forced switches wins, if its operator reached no server that knew of the earlier one.
-- A master after the loss of a site in the middle of a planned switch. That may need a forced one.
-- A message that only destroyed stores had.
-- The order and the offset of a message that is sent again, or that it comes only once.
-- That consumers repeat only a few messages after a forced switch. Apache's broadcasting consumers repeat all that are stored.
-- That a resend brings back changes of users, rights, topics or settings.
+- That a site stops acknowledging sends while it is cut off from the other site together with its own clients. Only a resend brings these
+  messages back.
+- That the later of two forced switches wins, if its operator reached no server that knew of the earlier switch.
+- That the group has a master after a site is lost in the middle of a planned switch. The operator may then have to force a switch.
+- That a message survives if only destroyed data directories had it.
+- That a message from a resend keeps its order or its offset, or that it arrives only once.
+- That consumers get only a few messages again after a forced switch. Apache's broadcasting consumers get all stored messages again.
+- That a resend brings back changes of users, permissions, topics or settings.
 - That a proxy or a client avoids the former master before a name server has told it of the forced switch.
 """
 
@@ -118,7 +122,7 @@ class ConsentSought(FeatureEvent):
 
 @dataclass
 class Period:
-    """Model: what operators have asked for since the group was settled with these `voters`."""
+    """Model: the switches that operators have requested since the broker group was last settled, with these `voters`."""
 
     voters: frozenset[str] = frozenset()
     named: frozenset[str] = frozenset()  # each broker that a switch has named as a voter
@@ -160,8 +164,9 @@ def acks(history: History) -> list[tuple[SendAcknowledged, Period]]:
 
 @clause(
     "P-SITE-1",
-    "Until an operator names it in a switch, a standby counts for no ack, is not elected, and is in no route. While only standbys are"
-    f" slow, dead or cut off, a send succeeds within {QUICK_S:g} s.",
+    "A standby (a broker that copies the log but does not vote) does not count for the acknowledgement of a send, is not elected, and "
+    "appears in no route. This lasts until an operator makes the standby a voter in a switch. While only standbys are slow, dead or cut "
+    f"off, a send succeeds within {QUICK_S:g} s.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream=NO_SITES,
     modes=VOTE,
@@ -185,9 +190,11 @@ def a_standby_only_copies(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-2",
-    "A planned switch keeps each acknowledged message at its offsets. Once a master has confirmed it, it needs no operator, whoever"
-    f" crashes: {SETTLES_S:g} s after the last fault, the group is settled with its voters. Exceptions: a later switch replaces the"
-    " list, and P-SITE-3 applies if a switch is forced before the group is settled.",
+    "In a planned switch (a change of the voters through a running master), each acknowledged message keeps its queue offset and its log "
+    "offset. Once a master has confirmed the switch, the switch finishes without an operator, whichever brokers crash. At most "
+    f"{SETTLES_S:g} s after the last fault, the group is settled: it has a master, and all brokers have the same log and the new list of "
+    "voters. Exceptions: a later switch replaces the list of voters; or an operator forces a switch before the group is settled, in which "
+    "case P-SITE-3 applies.",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-9",
     upstream=NO_SITES,
     kind="eventually",
@@ -205,11 +212,12 @@ def a_planned_switch_finishes(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-3",
-    "After a forced switch, each acknowledged message keeps its offsets, or it is not older than the moment that the operator was told,"
-    " and a resend brings it back when all old brokers have rejoined. Of several forced switches before the group is settled, the earliest"
-    " moment counts. A consumer group gets each message that the new master has, if it returns within fileReservedTime and before"
-    " retention has passed the switch. Exceptions: messages that retention or a full disk has deleted, and those that the resend refuses"
-    " with a reason.",
+    "After a forced switch (a change of the voters without a master), each acknowledged message either keeps its offsets, or can be "
+    "brought back by a resend. The operator who forces the switch is told the moment from which messages may be lost. A message that does "
+    "not keep its offsets is not older than that moment, and a resend brings it back when all old brokers have rejoined. If several "
+    "switches are forced before the group is settled again, the earliest of their moments counts. A consumer group gets each message that "
+    "the new master has, if the consumer group returns within fileReservedTime, and before retention has deleted the log beyond the point "
+    "of the switch. Exceptions: retention or a full disk has deleted the message; or the resend refuses the message and gives a reason.",
     source="ref:articles#consuming",
     upstream=NO_SITES,
     kind="eventually",
@@ -238,8 +246,10 @@ def a_forced_switch_loses_only_what_it_tells(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-4",
-    f"An epoch has one master, even if two operators force different lists. {SETTLES_S:g} s after the last fault, the group is settled in"
-    " the highest generation. A name server that knows a generation routes to no master of an earlier one.",
+    "Each epoch has one master, even if two operators force switches to different lists of voters. Each forced switch begins a new "
+    f"generation of the broker group. At most {SETTLES_S:g} s after the last fault, the group is settled in the highest generation: it has "
+    "a master, and all brokers have the same voters and the same log. If a name server knows a generation, its routes list no master of "
+    "an earlier generation.",
     source="ref:ha-semantics#P-RAFT-1, #P-FENCE-1",
     upstream=NO_SITES,
     kind="eventually",
@@ -262,8 +272,9 @@ def former_voters_are_fenced(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-5",
-    "If a majority of the voters of a settled group returns with empty stores, the brokers say so, and elect nobody until an operator"
-    " forces a list. This requires one voter or standby that still has its store.",
+    "If a majority of the voters restarts with empty data directories, the brokers report this, and elect no master until an operator "
+    "forces a list of voters. This requires that the group was settled before (it had a master, and all brokers had the same voters and "
+    "log), and that one voter or standby still has its data.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="empty voters elect one of themselves",
     modes=VOTE,

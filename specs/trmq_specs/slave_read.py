@@ -4,18 +4,19 @@ If the master is down or busy, a consumer switches to the slave automatically (r
 (ref:articles#roles). Consumers also use the slave when they lag by more than a threshold, and a switch does not interrupt consumption
 (ref:articles#slave-reads).
 
-A slave therefore answers pulls from its copy of the log (`slaveReadEnable` is true in trmq). The master redirects a lagging consumer to the
-slave, and the slave redirects it back. If the master is dead, the consumer switches by itself and returns later. For this the slave also
-has the master's tables: topics, groups, consumer offsets and delay offsets. It takes a snapshot of each, and the log brings their changes.
+A slave therefore answers pulls from its copy of the commit log (`slaveReadEnable` is true in trmq). The master redirects a lagging consumer
+to the slave, and the slave redirects the consumer back when it has caught up. If the master is dead, the consumer switches to the slave by
+itself, and returns to the master later. For this, the slave also has the master's metadata: topics, consumer groups, consumer offsets and
+the progress of delayed messages. The slave copies a snapshot of each, and then gets the changes through the commit log.
 
 Other sources: `PullMessageProcessor` and `SlaveSynchronize` of Apache RocketMQ 5.4.0; ref:ha#3.
 
 **Not promised**:
 
-- That a slave already has the messages that an ASYNC_MASTER acknowledged.
-- That a slave has the commits of the last second. Messages may arrive again after a switch.
-- That a slave corrects a consumer offset that it does not know.
-- That an old master which returns as a slave hides its diverged tail before it has found the new master.
+- That a slave already has the messages that an ASYNC_MASTER has acknowledged.
+- That a slave has the offsets that consumers committed in the last second. So messages may arrive again after a switch to the slave.
+- That a slave corrects a consumer's offset if that offset is outside the slave's queue.
+- That a former master which returns as a slave hides the diverged end of its log from consumers before it has found the new master.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ MASTER = 0
 
 
 class Place:
-    """Model: a consumer group's position in one queue. It moves forward by one or moves back, and never skips a message."""
+    """Model: a consumer group's position in one queue. The position moves forward by one or moves back, and never skips a message."""
 
     def __init__(self) -> None:
         self.next: dict[tuple[str, str, QueueName], int] = {}
@@ -81,8 +82,8 @@ class Place:
 
 @clause(
     "P-SLV-1",
-    "A slave serves records that equal the master's byte for byte, and never announces more than it has. This holds from its first "
-    "connection to a master after its start.",
+    "The records that a slave gives to consumers equal the master's records byte for byte, and the slave never announces more messages "
+    "than it has. This is true from the moment at which the slave first connects to a master after its start.",
     source=READ_ONLY,
     mutants=("slave_serves_other_bytes",),
     upstream="broken where the logs differ (P-HA-1)",
@@ -113,7 +114,8 @@ def slaves_serve_the_masters_bytes(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-2",
-    "A consumer that lags beyond the master's memory is redirected to a connected slave, and back once it has caught up.",
+    "If a consumer lags so far that its messages are no longer in the master's memory, the master redirects it to a connected slave. Once "
+    "the consumer has caught up, the slave redirects it back to the master.",
     source=SWITCHED,
     kind="eventually",
     mutants=("nobody_is_suggested", "slave_keeps_consumers"),
@@ -155,7 +157,8 @@ def slaves_refuse_writes(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-4",
-    "A group that switches from master to slave and back gets every message: its offsets have no gap.",
+    "If a consumer group switches from the master to a slave and back, it still gets every message: the offsets that it receives have no "
+    "gap.",
     source=SWITCHED,
     mutants=("switch_skips",),
     modes=PAIRS,
@@ -170,7 +173,8 @@ def switching_skips_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-5",
-    "A slave never moves a consumer's offset. For messages that the slave lacks, the consumer asks the master or waits.",
+    "A slave never tells a consumer to continue at another offset. If a consumer pulls messages that the slave lacks, the consumer asks "
+    "the master or waits.",
     source="org.apache.rocketmq.store.DefaultMessageStore#nextOffsetCorrection",
     mutants=("slave_corrects_offsets",),
     modes=PAIRS,
@@ -189,9 +193,9 @@ def slaves_do_not_correct(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-6",
-    "If the master is dead, a consumer gets messages from the slave within one route refresh. An empty answer may take 15 s more. This "
-    "requires a slave that is neither stopped nor paused meanwhile, and a consumer that has read from the group and has released no lock "
-    "there since.",
+    "If the master is dead, a consumer gets messages from the slave within one refresh of its route (clients refresh every 30 s). If the "
+    "slave has no new messages, its empty answer may take 15 s more. This requires that the slave is neither stopped nor paused in that "
+    "time. This requires also that the consumer has read from this broker group before, and has released no queue's lock there since.",
     source=SWITCHED,
     kind="eventually",
     mutants=("slave_refuses_pulls",),
@@ -243,13 +247,15 @@ def consumers_go_on(history: History) -> Witnesses:
 
 @clause(
     "P-META-1",
-    "A slave shows a change in its master's tables (topics, groups, offsets) 2 s after it has copied the log that its master had 2 s after "
-    "the change. That holds also if the master has died or the slave has restarted since, as long as the slave has that log. Without that "
-    "log, a slave of a running master shows the change within 65 s, counted from its own start at the earliest, unless one of "
-    "the two has had a fault or a pause by then.",
+    "A slave shows each change of its master's metadata (topics, consumer groups, offsets) shortly after it has copied the log that "
+    "contains the change. The master has 2 s to write the change into its log, and the slave has 2 s to show the change after it has "
+    "copied that part of the log. This is true even if the master has died or the slave has restarted since, as long as the slave has "
+    "that part of the log. If the slave lacks that part, and the master is running, the slave shows the change within 65 s after the "
+    "change or after its own start, whichever is later. The limit of 65 s does not apply if the master or the slave has had a fault or a "
+    "pause by then.",
     source=SYNC,
     kind="eventually",
-    upstream="broken: a slave only copies whole tables at an interval, and only from a living master",
+    upstream="broken: a slave only copies the whole metadata at an interval, and only from a running master",
     mutants=("tables_are_not_copied", "offsets_get_no_records"),
     modes=PAIRS,
 )
@@ -292,10 +298,11 @@ def has_snapshot(history: History, slave: BrokerStarted, change: TableChanged, a
 
 @clause(
     "P-META-2",
-    "A slave's topic table never lacks an entry that the slave has shown since its start and that its master still has.",
+    "Once a slave has shown a topic, that topic is never missing from the slave's list of topics, not even for a moment, while the master "
+    "still has the topic. This applies from the slave's latest start on.",
     source=SYNC,
     mutants=("table_is_emptied_first",),
-    upstream="broken: it empties the table and then fills it",
+    upstream="broken: a slave empties its list of topics and then fills it again",
     modes=PAIRS,
     visible="client",
 )
@@ -317,7 +324,7 @@ def tables_have_no_gap(history: History) -> Witnesses:
 
 @clause(
     "P-META-3",
-    "A topic that was deleted does not come back by itself: not after a crash, and not when a slave takes over.",
+    "A deleted topic does not come back by itself, neither after a crash nor when a slave becomes the master.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
     faults=("kill", "os-crash", "power"),
@@ -340,7 +347,8 @@ def deleted_is_deleted(history: History) -> Witnesses:
 
 @reachable(
     "P-SLV-R1",
-    "Messages can arrive again after a switch, because the slave's copy of the group's offsets is older.",
+    "After a consumer switches from the master to a slave, messages can arrive again, because the slave's copy of the consumer group's "
+    "offsets is older than the master's.",
     source=SYNC,
     modes=PAIRS,
     visible="client",
