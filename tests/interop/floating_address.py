@@ -22,7 +22,7 @@ PRIORITIES = {"mq1": 100, "mq2": 150, "mq3": 200}
 class FloatingAddress:
     def __init__(self, machines: Iterable[Machine]) -> None:
         self._daemons: dict[Machine, ServerProcess] = {}
-        (recipe,) = blocks("tasks/lost-machine.md", "A floating address")
+        (recipe,) = blocks("tasks/lost-machine.md", "A virtual IP")
         for machine in machines:
             file = machine.path("keepalived.conf")
             file.write_text(recipe.replace("ADDRESS", FLOATING).replace("priority 100", f"priority {PRIORITIES[machine.name]}"))

@@ -24,7 +24,7 @@ from .server import trmq as command
 WAIT_S = 120
 KEYS = {"mappedFileSizeCommitLog": 1 << 20, "flushConsumerOffsetInterval": 200, "slaveTimeout": 30_000, "voterElectionTimeoutMs": 3000}
 PAGES = {
-    "Upgrade without a gap": "tasks/upgrade.md",
+    "Upgrade without downtime": "tasks/upgrade.md",
     "Back up": "tasks/backup.md",
     "Restore": "tasks/backup.md",
     "Replace a dead broker": "tasks/replace-broker.md",

@@ -27,13 +27,13 @@ def test_three_voters_are_upgraded_under_load(tmp_path):
             shop.sells()
             assert site.step("Back up", 2, STORE=tmp_path / master, BACKUP=tmp_path / "backup").code == 0
             for name in sorted(site.words, key=lambda name: name == master):
-                site.repeat("Upgrade without a gap", 1)
+                site.repeat("Upgrade without downtime", 1)
                 old_line = site.boot_lines[name]
                 site.stop(name, how=signal.SIGTERM)
                 site.start(name)
                 assert name == "names" or kernel.describe() not in old_line, "the old release has no kernel"
                 shop.sells()
-            site.repeat("Upgrade without a gap", 1)
+            site.repeat("Upgrade without downtime", 1)
             acked = set(shop.acked)
             shop.consumes(acked)
         assert not acked - shop.stored()
@@ -65,7 +65,7 @@ def test_an_upgrade_in_any_order_keeps_messages_timers_and_tables(tmp_path, old_
             for name in order:
                 site.stop(name, how=signal.SIGTERM)
                 site.start(name)
-                site.repeat("Upgrade without a gap", 1)
+                site.repeat("Upgrade without downtime", 1)
                 shop.sells()
             site.wait_for_version(VERSION)
             site.stop(master := site.master(), how=signal.SIGTERM)
