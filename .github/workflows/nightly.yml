@@ -23,6 +23,7 @@ jobs:
           - full grpc
           - full servers
           - full drills
+          - full decisions
           - full year
           - full release
           - full versions

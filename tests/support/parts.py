@@ -62,9 +62,8 @@ SLOW_PARTS = {
         # each request at each port of a new cluster
         "interop/servers/test_protected_machines.py::test_each_request_code_has_a_row",
         "interop/servers/test_protected_machines.py::test_each_port_serves_each_request_only_to_those_in_its_row",
-        # Apache as the oracle
-        "interop/oracle/test_few_programs.py",
     ),
+    "decisions": ("property/decisions", "simulated/raft", "simulated/relay", "simulated/broker/limits/test_step_cost.py"),
     "simulation": (
         "simulated/client",
         "simulated/failover",
