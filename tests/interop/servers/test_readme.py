@@ -1,4 +1,4 @@
-"""The README's commands, as they stand and in their order, end with a synchronous pair that the official Java client uses.
+"""The README's commands, as they stand, end with a synchronous pair that the official Java client uses.
 
 They name fixed ports, so they run in a private network. All their processes end with its namespace of processes.
 """
@@ -62,7 +62,7 @@ def commands_of_the_readme() -> dict[str, str]:
     """Without the lines that install and activate an environment: the tests bring their own."""
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     blocks = [re.sub(r"(?m)^.*\.venv.*\n", "", code) for kind, code in re.findall(r"(?ms)^```(\w*)\n(.*?)^```", text) if not kind]
-    serve, try_out, proxy, pair = (block.strip() for block in blocks if block)
+    serve, try_out, pair, proxy = (block.strip() for block in blocks if block)
     ((names, stop),) = re.findall(r"Clients connect to `(.*?)`, and `(.*?)` stops", text)
     (proxy_names,) = re.findall(r"applications `(.*?)` as their name server", text)
     (program,) = re.findall(r"(?ms)^```python\n(.*?)^```", text)
