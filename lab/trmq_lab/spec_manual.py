@@ -37,8 +37,8 @@ There are three kinds of clause:
 - *eventually*: the statement becomes true within the time limit that the clause gives.
 - *may*: the statement describes something that can happen and is allowed. The repository contains a saved history in which it happens.
 
-If a clause has *exemptions*, they are listed below its statement. An exemption is a case in which the promise does not apply. The table
-below each clause has these rows, among others:
+If a clause has *exemptions*, they are listed below its statement. An exemption is either an *exception*, a case in which the promise does
+not apply, or a *condition*, which must be true for the promise to apply. The table below each clause has these rows, among others:
 
 | Row | Meaning |
 | --- | --- |
@@ -47,6 +47,7 @@ checks of the other clauses must also observe the disks and the network connecti
 | Where | The deployments to which the clause applies: `single` (one master), `masters` (several masters without slaves), `async-pair` or \
 `sync-pair` (a master and a slave, with asynchronous or synchronous replication), `controller` (controller mode), `vote` (Raft mode). |
 | Faults | The kinds of fault that matter for the clause. "any or none" means that the clause is not about a particular kind of fault. |
+| Source | What the clause is based on: an article about RocketMQ, a class of Apache's source code, or a page of this manual. |
 | Apache RocketMQ 5.4.0 | "holds" if Apache RocketMQ keeps the same promise. Otherwise the row says how Apache RocketMQ differs, or that \
 its behaviour was not compared. |
 | Seeded bugs it catches | Defects that the tests put into trmq on purpose, to show that the clause's check detects them. |
@@ -110,11 +111,17 @@ def link_to(id: str) -> str:
     return f"reference/spec/{REGISTRY[id].page}.md#{id.lower()}"
 
 
+def labelled(exemption: str, id: str) -> str:
+    """The exemption with the id of its clause, for a reader who starts reading at the exemption."""
+    exemption = re.sub(r"^(Exceptions?): ", rf"\1 to {id}: ", exemption)
+    return re.sub(r"^This requires( also)?", rf"Condition of {id}: the promise\1 requires", exemption)
+
+
 def statement(clause: Clause) -> list[str]:
     """The promise, with its first sentence in bold, and the exemptions below it."""
     promise, exemptions = promise_and_exemptions(clause)
     first, *rest = sentences(promise)
-    listed = ["Exemptions:", "", *(f"- {one}" for one in exemptions), ""] if exemptions else []
+    listed = ["Exemptions:", "", *(f"- {labelled(one, clause.id)}" for one in exemptions), ""] if exemptions else []
     return [" ".join([f"**{first}**", *rest]), "", *listed]
 
 
@@ -140,7 +147,7 @@ def model_entry(model: type) -> str:
 def links(citation: re.Match[str]) -> str:
     page = citation[1]
     parts = ANCHOR.sub(lambda anchor: f"[{label(page, anchor[1])}](../../internals/apache/{page}.md#{anchor[1].lower()})", citation[2])
-    return parts if page == "articles" else f"{TITLES[page]}, {parts}"
+    return parts if page == "articles" else f'this manual\'s page "{TITLES[page]}", {parts}'
 
 
 def subject(page: ModuleType) -> str:

@@ -12,16 +12,16 @@ If no slave is connected, a SYNC_MASTER stores the record as its flush mode requ
 slow, the master answers FLUSH_SLAVE_TIMEOUT. If fewer than `minInSyncReplicas` brokers are in sync, the master refuses the message before
 it stores anything.
 
-Other sources: `CommitLog#calcNeedAckNums` and `GroupTransferService` of Apache RocketMQ 5.4.0.
+The clauses of this page are also based on `CommitLog#calcNeedAckNums` and `GroupTransferService` in the source code of Apache RocketMQ
+5.4.0.
 
 **Not promised**:
 
-- That a message is stored, or that it is not stored, if its answer is not SEND_OK. (Only a refusal is definite: a refused message is not
-  stored.)
-- That the master answers in time while the operating system blocks its write to the disk.
-- That the master detects a false slave, while one of the registered slaves has not identified itself to the master. A false slave is a peer
-  that speaks only Apache's replication protocol, and reports valid offsets but writes nothing.
-- Anything about slaves when the master's own copy is enough (`inSyncReplicas=1`, `WAIT=false`, ASYNC_MASTER).
+- If the answer to a send is not SEND_OK, the message may or may not be stored. Only a refusal is definite: a refused message is not stored.
+- While the operating system blocks a master's write to the disk, the master may answer sends late.
+- While one of the registered slaves has not identified itself to the master, the master may fail to detect a false slave. A false slave is
+  a peer that speaks only Apache's replication protocol, and reports valid offsets but writes nothing.
+- If the master's own copy is enough for a send (`inSyncReplicas=1`, `WAIT=false`, ASYNC_MASTER), SEND_OK promises nothing about the slaves.
 """
 
 from __future__ import annotations
@@ -389,8 +389,8 @@ def is_in_time(ask: SendReceived, answer: SendAnswered, limit_s: float, faults: 
 @clause(
     "P-ACK-1",
     "If a SYNC_MASTER needs k copies of a record, it answers SEND_OK only after k-1 different slaves have reported that they have the log "
-    "at least up to the record's end. The master's own copy is one of the k. Exception: the message has the property WAIT=false, with "
-    "which the producer asks the master not to wait.",
+    "at least up to the record's end. The master's own copy is one of the k. Exception: the promise does not apply to a message with the "
+    "property WAIT=false, with which the producer asks the master not to wait.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "two_connections_count_twice", "believes_any_report", "a_retry_is_answered_at_once"),
     upstream="holds with inSyncReplicas=2; with the default of 1, the master waits for no slave; one slave on two connections counts twice",
@@ -420,8 +420,8 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 @clause(
     "P-ACK-3",
     "If a message has the property WAIT=false, the master answers without waiting for the flush to disk or for a slave. The answer never "
-    "reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, an answer may "
-    "take 10 s longer. If the master's process is paused during a send, the answer to that send has no time limit.",
+    "reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, the answer to a "
+    "send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has no time limit.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -530,7 +530,8 @@ def refused_is_nowhere(history: History) -> Witnesses:
 @clause(
     "P-ACK-6",
     "SEND_OK means that at least minInSyncReplicas brokers, the master included, have the record. This is true however few slaves are in "
-    "sync. Exception: the message has the property WAIT=false.",
+    "sync. Exception: the promise does not apply to a message with the property WAIT=false, with which the producer asks the master not "
+    "to wait.",
     source="org.apache.rocketmq.store.CommitLog#calcNeedAckNums, enableAutoInSyncReplicas",
     mutants=("lowered_to_one",),
     modes=SYNC_PAIR,
@@ -545,7 +546,8 @@ def never_below_the_minimum(history: History) -> Witnesses:
 @clause(
     "P-ACK-7",
     "A master accepts a message only if at least minInSyncReplicas brokers, the master included, are in sync. A slave is in sync if it is "
-    "less than haMaxGapNotInSync bytes behind the master. Exception: the message has the property WAIT=false.",
+    "less than haMaxGapNotInSync bytes behind the master. Exception: the promise does not apply to a message with the property "
+    "WAIT=false, with which the producer asks the master not to wait.",
     source="org.apache.rocketmq.store.ha.DefaultHAService#inSyncReplicasNums",
     mutants=("gap_ignored",),
     modes=SYNC_PAIR,
@@ -580,8 +582,8 @@ def stragglers_do_not_count(history: History) -> Witnesses:
 @clause(
     "P-ACK-8",
     "If a SYNC_MASTER needs k copies of a record and answers SEND_OK, then k-1 slaves have written the record. Under SYNC_FLUSH, these "
-    "slaves have also flushed the record to disk. Exception: the message has the property WAIT=false, with which the producer asks the "
-    "master not to wait.",
+    "slaves have also flushed the record to disk. Exception: the promise does not apply to a message with the property WAIT=false, with "
+    "which the producer asks the master not to wait.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "report_before_write", "report_before_sync", "believes_any_report", "any_peer_is_a_slave"),
     upstream="broken: a slave reports the bytes in its page cache, in every flush mode",
@@ -604,8 +606,9 @@ def written_before_ok(history: History) -> Witnesses:
     "P-ACK-9",
     "If a SYNC_MASTER needs a slave and no slave is connected, it answers the first attempt of a send with SLAVE_NOT_AVAILABLE, never "
     "with SEND_OK. The master answers at once, or under SYNC_FLUSH after the flush. The master may take 0.25 s to notice that no slave is "
-    "connected, also after a pause of its process. Exception: the message has the property WAIT=false. As in P-ACK-3, a slow disk extends "
-    "the time for the answer, and a send that a pause of the master interrupts is not covered.",
+    "connected, also after a pause of its process. Exception: the promise does not apply to a message with the property WAIT=false, with "
+    "which the producer asks the master not to wait. Exception: as in P-ACK-3, the master may answer later if its disk is slow. "
+    "Exception: the promise does not apply to a send that a pause of the master's process interrupts.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -741,7 +744,8 @@ def sends_succeed_again(history: History) -> Witnesses:
     "has elapsed. It reports a missing slave only if no slave had reported its offset. It reports too few replicas only if fewer than "
     "minInSyncReplicas brokers are in sync. In all other cases it reports success, and only after the flush and the copies that its "
     "settings require. Two kinds of request get an error instead of a timeout status: the ack of a popped message, and the request with "
-    "which Java's consumer stores a failed message for a retry. If no slave is available, the ack of a popped message succeeds.",
+    "which Java's consumer stores a failed message for a retry. If no slave is available, the master answers the ack of a popped message "
+    "with success.",
     source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA, #calcNeedAckNums",
     mutants=("lowered_at_once", "a_late_ack_succeeds"),
     upstream="not compared",

@@ -12,11 +12,13 @@ A *send-back* is the request with which a consumer returns a failed message to t
 
 **Not promised**:
 
-- That a message is delivered again if a consumer sent it back just before a power loss, and another consumer of the group kept running and
-  was already beyond the message's offset. The copy for the retry is in the master's log, and the master waits for no slave.
-- That a delayed message is delivered if its topic was deleted before the message was due.
-- That an application gets all messages of a master that restarted with an empty data directory, if the application pulls without waiting or
-  chooses its own offsets. Such a master cannot distinguish an offset of its lost log from an offset that the application chose.
+- A failed message may not be delivered again if a consumer returned it for a retry just before a power loss, and another consumer of the
+  group kept running and was already beyond the message's offset. The reason is that the copy for the retry is in the master's log, and the
+  master waits for no slave.
+- A delayed message may never be delivered if its topic was deleted before the message was due.
+- After a master has restarted with an empty data directory, an application may miss some of that master's messages, if the application
+  pulls without waiting or chooses its own offsets. This master cannot distinguish an offset of its lost log from an offset that the
+  application chose.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ DEAD = "%DLQ%"
 
 @dataclass
 class Debts:
-    """Model: the copies of messages that SEND_OK and successful send-backs have promised, and which of these copies remain after later
+    """Model: the copies of messages that SEND_OK and accepted send-backs have promised, and which of these copies remain after later
     faults."""
 
     masters: Masters = field(default_factory=Masters)
@@ -96,10 +98,10 @@ class Debts:
 @clause(
     "P-ALO-3",
     "Each consumer group eventually handles every message that was answered with SEND_OK, or the message becomes a dead letter of that "
-    "group. This is true even if a fault leaves some of the broker's files newer or older than others. Exceptions: faults destroyed every "
-    "copy of the message that SEND_OK promised (P-LOSS-1); a consumer returned the message for a retry, and faults destroyed every "
-    "promised copy of the last such retry while the consumer group had a running consumer; or the message's broker group deleted the "
-    "topic after the send.",
+    "group. This is true even if a fault leaves some of the broker's files newer or older than others. Exception: a message may stay "
+    "unhandled if faults destroyed every copy of it that SEND_OK promised (P-LOSS-1). Exception: a message may stay unhandled if a "
+    "consumer returned it for a retry, and faults destroyed every promised copy of the message's last retry while the consumer group had "
+    "a running consumer. Exception: a message may stay unhandled if its broker group deleted the topic after the send.",
     source=ARTICLE,
     kind="eventually",
     faults=(*STOPS, "clock"),
@@ -128,8 +130,9 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
 @clause(
     "P-ALO-4",
     "After a topic is deleted, no consumer gets a message that was sent to the topic before the deletion. This is true whichever broker "
-    "becomes the master. Exceptions: no slave was present to learn of the deletion; or the message is a delayed message, and at the "
-    "deletion its brokers had not yet run for 70 s without a fault since the message was due.",
+    "becomes the master. Exception: a consumer may get a message of a deleted topic if no slave was present to learn of the deletion. "
+    "Exception: a consumer may get a delayed message of a deleted topic if, at the deletion, the message's brokers had not yet run for 70 "
+    "s without a fault since the message was due.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )

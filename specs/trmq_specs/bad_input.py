@@ -9,15 +9,15 @@ bytes have no meaning. If a frame contains an invalid request, the server only a
 requests on that connection. The server waits a limited time for an unfinished frame or a silent peer. Each of these reactions affects only
 one connection.
 
-Other sources: `NettyDecoder`, `NettyRemotingAbstract#processRequestCommand` and `NettyServerConfig` of Apache RocketMQ 5.4.0;
-ref:protocol#1, #4; ref:ha#1.
+The clauses of this page are also based on `NettyDecoder`, `NettyRemotingAbstract#processRequestCommand` and `NettyServerConfig` in the
+source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:protocol#1, #4, and in ref:ha#1.
 
 **Not promised**:
 
-- Any restriction on a peer that reaches a port and speaks the protocol correctly. The clauses of this page involve no user accounts.
-- That a server withstands a flood of connections. The server keeps the configured number of connections open, and closes the others at
+- The clauses of this page do not restrict a peer that reaches a port and speaks the protocol correctly. They involve no user accounts.
+- A server may not withstand a flood of connections. The server keeps the configured number of connections open, and closes the others at
   once.
-- That a server keeps a connection with an unfinished frame open for as long as an idle connection.
+- A server may close a connection with an unfinished frame sooner than it closes an idle connection.
 """
 
 from __future__ import annotations
@@ -128,7 +128,8 @@ def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, fl
 @clause(
     "P-STR-1",
     "If a server receives input that is not a frame of its protocol, it closes that connection within a second, and sends no answer on "
-    "it. Exception: the server stops, is paused or changes its role during that second.",
+    "it. Exception: a server need not close the connection within a second if it stops, is paused or changes its role during the second "
+    "after the bad input.",
     source=f"{DECODER}; ref:ha#H6",
     mutants=("junk_is_skipped",),
     faults=("rogue-peer",),
@@ -142,8 +143,8 @@ def no_frame_ends_it(history: History) -> Witnesses:
     "P-STR-2",
     "A server closes a connection after it has waited at most 60 s for the rest of an unfinished frame, or 120 s for a silent peer. On "
     "the replication port, both limits are 20 s. The server checks its connections at intervals, so it may close the connection up to 8 s "
-    "after the limit of 60 s, 16 s after the limit of 120 s, and 1 s after the limit of 20 s. Exception: the server stops, is paused or "
-    "changes its role while it waits.",
+    "after the limit of 60 s, 16 s after the limit of 120 s, and 1 s after the limit of 20 s. Exception: the time limits for closing a "
+    "connection do not apply if the server stops, is paused or changes its role while it waits for the peer.",
     source=IDLE,
     kind="eventually",
     mutants=("half_a_frame_is_kept",),
@@ -157,9 +158,9 @@ def patience_ends(history: History) -> Witnesses:
 
 @clause(
     "P-STR-3",
-    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the server "
-    "stops, is paused or changes its role during that second. While the server's disk is full or failing, and for 15 s after that, the "
-    "server may close the connection.",
+    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the "
+    "promise does not apply if the server stops, is paused or changes its role during the second after the bad request. Exception: while "
+    "the server's disk is full or failing, and for 15 s after that, the server may close the connection.",
     source=REQUESTS,
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),
@@ -189,9 +190,9 @@ def errors_are_told(history: History) -> Witnesses:
 
 @clause(
     "P-STR-4",
-    "No input makes a server exit, and the server goes on accepting and answering normal clients within a second. Exception: the server "
-    "is down or paused, its network is clogged, or it changes its role during the client's request. While the server's disk is full or "
-    "failing, and for 15 s after that, the server may exit.",
+    "No input makes a server exit, and the server goes on accepting and answering normal clients within a second. Exception: the promise "
+    "does not apply if the server is down or paused, if its network is clogged, or if it changes its role during the client's request. "
+    "Exception: while the server's disk is full or failing, and for 15 s after that, the server may exit.",
     source=GOES_ON,
     mutants=("half_a_frame_holds_up_the_others", "junk_ends_the_server"),
     faults=("rogue-peer",),

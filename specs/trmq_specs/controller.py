@@ -5,15 +5,17 @@ The controller gives each broker an id, stores the SyncStateSet of each broker g
 this set. The clauses of this page check the controller's answers to any series of requests, also to outdated and repeated requests. P-EL-7
 and P-EL-8 check the controller together with real brokers.
 
-The *best log* is the log with the newest epoch and, among the logs of that epoch, the highest end offset. P-CTL-4 is about brokers that
-report only their epoch and their log's end, as Apache's brokers do. trmq's brokers also report the start of their log, and whether their
-machine has rebooted. P-CTL-7 says how the controller uses these two facts.
+Among the logs of several brokers, the *best log* is the log with the newest epoch and, among the logs of that epoch, the highest end
+offset. Each clause says which brokers it compares. P-CTL-4 is about brokers that report only their epoch and their log's end, as Apache's
+brokers do. trmq's brokers also report the start of their log, and whether their machine has rebooted. P-CTL-7 says how the controller uses
+these two facts.
 
 **Not promised**:
 
-- That the broker with the longest log wins an election. The controller knows only each broker's last heartbeat, which may be old.
-- That the winner is a member of the SyncStateSet in these cases: under `enableElectUncleanMaster=true`, in the group's first election, or
-  after an operator has removed all members of the set.
+- The broker with the longest log of its broker group may lose an election. The controller knows only each broker's last heartbeat, which
+  may be old.
+- A broker outside the SyncStateSet may win an election in these cases: under `enableElectUncleanMaster=true`, in the broker group's first
+  election, or after an operator has removed all members of the set.
 """
 
 from __future__ import annotations
@@ -220,7 +222,8 @@ def one_state_per_epoch(history: History) -> Witnesses:
 @clause(
     "P-CTL-4",
     "The controller elects a live member of the SyncStateSet as the new master. No other live member has reported a newer epoch than the "
-    "winner, or a longer log in the same epoch, unless an operator has chosen the winner. Exception: the SyncStateSet is empty.",
+    "winner, or a longer log in the same epoch, unless an operator has chosen the winner. Exception: the promise does not apply to an "
+    "election while the SyncStateSet is empty.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     upstream="offsets that differ by 2 GiB or more are compared wrongly (ref:ha#H22)",
     modes=CONTROLLER,
@@ -236,8 +239,8 @@ def the_best_member_wins(history: History) -> Witnesses:
     "P-CTL-5",
     f"If a member of the SyncStateSet is alive, the broker group has a live master within {SETTLES_S:g} s after the last change in the "
     "group. By then the controller has also replaced a master that asks for a successor (for example because its disk is full), if there "
-    "is a suitable successor. A suitable successor is a member that has the best log (the newest epoch, then the highest offset), offers "
-    "to become the master, and has not rebooted.",
+    "is a suitable successor. A suitable successor is a member that has the best log (the newest epoch, then the highest offset) of all "
+    "live members, the master included. A suitable successor also offers to become the master, and has not rebooted.",
     source="ref:ha-semantics#P-CTL-5",
     kind="eventually",
     upstream="a master with a full disk stays the master",
@@ -257,9 +260,10 @@ def a_live_member_leads(history: History) -> Witnesses:
 @clause(
     "P-CTL-6",
     "Unless an operator asks for it, the controller replaces a live master in only two cases. In the first case, the master asks for a "
-    "successor (for example because its disk is full), and the successor has the best log (the newest epoch, then the highest offset). In "
-    "the second case, the successor has every committed record, and also older records than the master has. In both cases, the successor "
-    "must be a member of the SyncStateSet that offers to become the master and has not rebooted.",
+    "successor (for example because its disk is full), and the successor has the best log (the newest epoch, then the highest offset) of "
+    "all live members of the SyncStateSet, the master included. In the second case, the successor has every committed record, and also "
+    "older records than the master has. In both cases, the successor must be a member of the SyncStateSet that offers to become the "
+    "master and has not rebooted.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     modes=CONTROLLER,
     mutants=("any_member_relieves_a_full_master",),
@@ -285,9 +289,9 @@ def a_live_master_stays(history: History) -> Witnesses:
     "P-CTL-7",
     "If the master of a group of trmq brokers dies, the controller elects a live member of the SyncStateSet. The candidates are the live "
     "members that have not rebooted, or all live members if all of them have rebooted. Unless an operator has chosen the winner, the "
-    "candidate with the newest epoch, and then the highest offset, wins. Among equal candidates, the one whose log starts earliest wins, "
-    "because it has older records. If all candidates have every committed record, the controller compares the start of the logs first "
-    "instead of last.",
+    "winner is the candidate that has the newest epoch, and then the highest offset, of all candidates. Among equal candidates, the one "
+    "whose log starts earliest wins, because it has older records. If all candidates have every committed record, the controller compares "
+    "the start of the logs first instead of last.",
     source="ref:ha-semantics#P-CTL-6",
     upstream="its controller knows neither of reboots nor of the start of a log",
     modes=CONTROLLER,
@@ -315,9 +319,10 @@ def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) ->
 
 @clause(
     "P-CTL-8",
-    "Unless an operator chooses the winner, the controller delays an election for members of the SyncStateSet that may have a better log. "
-    "After its own start, the controller waits up to one heartbeat timeout to hear from each member. If the winner would be a broker that "
-    f"has rebooted, the controller waits up to {COMPARE_S:g} s for each member to report that it knows of no master.",
+    "Unless an operator chooses the winner, the controller delays an election for members of the SyncStateSet that may have a better log "
+    "than the broker that would win now. After its own start, the controller waits up to one heartbeat timeout to hear from each member. "
+    f"If the winner would be a broker that has rebooted, the controller waits up to {COMPARE_S:g} s for each member to report that it "
+    "knows of no master.",
     source="ref:ha#H24, #H28",
     upstream="its controller does not wait after a reboot",
     modes=CONTROLLER,
@@ -347,9 +352,10 @@ def elections_wait_for_better_logs(history: History) -> Witnesses:
 @clause(
     "P-CTL-9",
     "A broker group's first master is the broker that asks the controller for the election, unless another broker has reported a better "
-    "log (a newer epoch, or a higher offset in the same epoch). If there is a better log, a trmq broker with the best log wins, provided "
-    "that the asking broker has records too. If the group has run before, nobody wins until the brokers of all its data directories have "
-    "reported. The log of an Apache broker counts only in a group that has run before, or when that broker itself asks.",
+    "log (a newer epoch, or a higher offset in the same epoch). If there is a better log, a trmq broker with the best of all logs that "
+    "count wins, provided that the asking broker has records too. If the group has run before, nobody wins until the brokers of all its "
+    "data directories have reported. The log of an Apache broker counts only in a group that has run before, or when that broker itself "
+    "asks.",
     source="ref:ha#5.4",
     upstream="the first broker that asks wins",
     modes=CONTROLLER,

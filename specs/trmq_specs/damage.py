@@ -13,16 +13,15 @@ any faults that destroy no data: clean stops, killed or paused processes, and ne
 
 **Not promised**:
 
-- That a damaged record is recovered if no other broker has it. That can happen at a broker without slaves, under ASYNC_MASTER, or at the
-  end of a manually chosen master's log that no slave has copied yet. The record's queue is blocked until an operator runs `trmq ha
-  give-up`.
-- That a broker notices damage in a record's header or properties if the record has no checksum for them. Apache's broker writes no such
-  checksums, and a power cut may destroy the newest checksums.
-- That a query by message key notices all damage in a part of the key index that has no checksum, as after an upgrade or a restore.
-- That damage is repaired while the scrubber is turned off and nobody reads the damaged part.
-- That a broker repairs its log with data from an Apache broker, or from a broker of an earlier trmq release.
-- That the content of a tail file is recovered. (A tail file has the records that a broker removed from the end of its log.) No other broker
-  has this file.
+- A damaged record may be lost if no other broker has it. That can happen at a broker without slaves, under ASYNC_MASTER, or at the end of a
+  manually chosen master's log that no slave has copied yet. The record's queue is blocked until an operator runs `trmq ha give-up`.
+- A broker may fail to notice damage in a record's header or properties if the record has no checksum for them. Apache's broker writes no
+  such checksums, and a power cut may destroy the newest checksums.
+- A query by message key may fail to notice damage in a part of the key index that has no checksum, as after an upgrade or a restore.
+- Damage may stay unrepaired while the scrubber (the background check of the files) is turned off and nobody reads the damaged part.
+- A broker may be unable to repair its log with data from an Apache broker, or from a broker of an earlier trmq release.
+- The content of a damaged tail file may be lost, because no other broker has this file. A tail file has the records that a broker removed
+  from the end of its log.
 """
 
 from __future__ import annotations
@@ -132,8 +131,8 @@ def with_damage(history: History, *judged: type[FeatureEvent]) -> Iterator[tuple
 @clause(
     "P-DMG-1",
     "Whichever files of a broker are damaged, a consumer gets each message exactly as it was sent, or does not get it at all. Exception: "
-    "a message's header or properties may be altered if the broker has also lost that record's checksum, through damage to the checksum "
-    "file or through a power cut.",
+    "a consumer may get a message with an altered header or altered properties if the broker has also lost the checksum of the message's "
+    "record, through damage to the checksum file or through a power cut.",
     source="ref:store#S20",
     upstream="a pull checks nothing, and Java's client does not compare the CRC",
     modes=(*MODES, *ELECTED),

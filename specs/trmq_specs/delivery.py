@@ -15,20 +15,20 @@ log can differ from the log that the consumers have read. If a consumer has read
 
 A *send-back* is the request with which a consumer returns a failed message to the broker for a retry.
 
-Other sources: `ProcessQueue`, `ConsumerOffsetManager` and `PullMessageProcessor` of Apache RocketMQ 5.4.0; ref:ha-semantics#C8;
-ref:client#4, #5.
+The clauses of this page are also based on the classes `ProcessQueue`, `ConsumerOffsetManager` and `PullMessageProcessor` in the source code
+of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#C8, and in ref:client#4, #5.
 
 **Not promised**:
 
-- Exactly-once delivery (see the page `duplicates`).
-- That a commit survives if the broker crashes immediately after it. The same applies to a crash of a consumer that stores its own offsets
-  (broadcasting consumers and readers).
-- That a commit takes effect if the consumer dies before the broker has read the commit.
-- That a commit is on disk within 5 s if the disk is slow. Saving a commit takes several fsyncs.
-- That a broker moves one of Apache's consumers back, if that consumer stores its own offset and returns more than fileReservedTime after
-  the broker lost messages.
-- Anything about messages that a filter excluded, or that expired before they were read.
-- That offsets survive the loss of a disk, or that a broker saves offsets that changed while it could write no file.
+- trmq does not promise exactly-once delivery: a message may arrive more than once (see the page `duplicates`).
+- A committed offset may be lost if the broker crashes immediately after the commit. If a consumer stores its own offsets (as broadcasting
+  consumers and readers do), a crash of that consumer immediately after the commit may lose the offset too.
+- A commit of an offset may have no effect if the consumer dies before the broker has read the commit.
+- If the disk is slow, a committed offset may take longer than 5 s to reach the disk. Saving a commit takes several fsyncs.
+- After a broker has lost messages, it may fail to move one of Apache's consumers back to an earlier offset, if that consumer stores its own
+  offset and returns more than fileReservedTime after the loss.
+- trmq promises nothing about the delivery of a message that a filter excluded, or that expired before it was read.
+- Consumer offsets may be lost when a disk is lost. A broker may also fail to save offsets that changed while it could write no file.
 """
 
 from __future__ import annotations
@@ -397,9 +397,9 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 @clause(
     "P-OFF-1",
     "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a "
-    "commit from a consumer that has died, the answer is not specified until the next commit. After the master has crashed or was "
-    "promoted, a commit from a consumer that this master has not yet served from the queue also leaves the answer unspecified until the "
-    "next commit.",
+    "commit from a consumer that has died, it is not specified which offset the master returns, until the next commit. Exception: after "
+    "the master has crashed or was promoted, a commit may come from a consumer that this master has not yet served from the queue. It is "
+    "then not specified which offset the master returns, until the next commit.",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -418,9 +418,9 @@ def the_last_commit_counts(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-2",
-    "A consumer group never commits an offset beyond a message that it has neither finished nor successfully returned to the broker for a "
-    "retry. Exception: after a broker has moved a consumer back to an earlier offset, the consumer may still commit its former offset "
-    "until 1 s after it pulls from the new offset.",
+    "A consumer group never commits an offset beyond a message that it has neither finished nor returned for a retry to a broker that "
+    "accepted it. Exception: after a broker has moved a consumer back to an earlier offset, the consumer may still commit its former "
+    "offset until 1 s after it pulls from the new offset.",
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
@@ -439,8 +439,8 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
     "P-OFF-3",
     "All committed offsets survive a clean stop of the master. After a crash or a power loss, the master still has the commits (P-OFF-1) "
     "that were made 5 s or more before it, if the master restarts with its disk. Exception: if the master stops in any way while its disk "
-    "is slow or refuses writes, or crashes within 15 s after that, this counts as a crash at the beginning of the disk's fault. A crash "
-    "while the master's process is paused counts as a crash at the beginning of the pause.",
+    "is slow or refuses writes, or crashes within 15 s after that, the stop counts as a crash at the beginning of the disk's fault. "
+    "Exception: a crash while the master's process is paused counts as a crash at the beginning of the pause.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )
@@ -470,8 +470,9 @@ def no_silent_wait(history: History) -> Witnesses:
 @clause(
     "P-OFF-5",
     "After a broker's start, no consumer group's offset is beyond the end of its queue, so no group skips a message that is stored later. "
-    "The broker lowers an offset only to the end of the queue, or to 0 if the queue began after the offset was saved. Exception: exactly "
-    "that offset was committed by a slave, or by a consumer that kept running while a machine of that broker group failed.",
+    "The broker lowers an offset only to the end of the queue, or to 0 if the queue began after the offset was saved. Exception: a "
+    "consumer group's offset may be beyond the end of its queue if exactly this offset was committed by a slave, or by a consumer that "
+    "kept running while a machine of the queue's broker group failed.",
     source=f"{RECOVERED}; ref:design#D13",
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
@@ -551,8 +552,8 @@ def a_copy_keeps_newer_commits(history: History) -> Witnesses:
     "Each consumer group that has a running consumer handles every acknowledged message that is still stored, or the message becomes a "
     "dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due, or at the last start or stop of a "
     "server or a consumer, whichever is later. If a consumer went silent without closing its connection, the group has 130 s more. "
-    "Exception: a consumer returned the message for a retry, and faults destroyed every copy that the broker promised for the last such "
-    "retry (P-LOSS-1).",
+    "Exception: a message may stay unhandled if a consumer returned it for a retry, and faults destroyed every copy that the broker "
+    "promised for the message's last retry (P-LOSS-1).",
     source=f"{RECOVERED}; ref:ha-semantics#P-ALO-1",
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),

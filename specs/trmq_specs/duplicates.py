@@ -1,7 +1,8 @@
 """# Duplicates: when a message may arrive twice
 
-If a master's answer is lost, the producer sends the message again to another master, and the message is stored twice. One article asks how
-to solve this (ref:articles#practice). The first step is to know all causes. A consumer group may handle a message twice in these cases:
+If a master's answer is lost, the producer sends the message again to another master, and the message is stored twice. An article about
+RocketMQ asks how to solve this (ref:articles#practice). The first step is to know all causes. A consumer group may handle a message twice
+in these cases:
 
 - The message is stored twice, because the producer retried after a missing or negative answer (P-DUP-1, P-DUP-2, P-DUP-R6).
 - The queue moved to another consumer before the first consumer committed the offset (P-DUP-R1), or the consumer died before the commit
@@ -14,13 +15,14 @@ to solve this (ref:articles#practice). The first step is to know all causes. A c
 - While an orderly consumer was handling the message, the broker did not answer until the consumer's lock of the queue expired (30 s).
   Another consumer may have continued the queue, so the first consumer does not commit the message.
 
-Any other duplicate violates the specification. Other sources: ref:ha-semantics#P-DUP-1, #A; `RebalancePushImpl` and `ConsumerOffsetManager`
-of Apache RocketMQ 5.4.0.
+A duplicate with a cause that this page does not list violates the specification. The clauses of this page are also based on the classes
+`RebalancePushImpl` and `ConsumerOffsetManager` in the source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in
+ref:ha-semantics#P-DUP-1, #A.
 
 **Not promised**:
 
-- That a consumer never gets a duplicate: each of the cases above can happen. A handler must tolerate a duplicate, and can recognise it by
-  its message id (UNIQ_KEY). The page `once` has remedies for the duplicate after a producer's retry.
+- A consumer may get a message twice: each cause of a duplicate that this page lists can really occur. A handler must tolerate a duplicate,
+  and can recognise it by its message id (UNIQ_KEY). The page `once` has remedies for the duplicate after a producer's retry.
 """
 
 from __future__ import annotations
@@ -117,8 +119,9 @@ def line_of(event: MessageDelivered | MessageHandled) -> GroupQueue:
 
 @clause(
     "P-DUP-1",
-    "Each attempt to send a message stores the message at most once. The message is stored again only if no earlier attempt has "
-    "succeeded. For delayed messages, see P-DUP-4.",
+    "Each attempt to send a message stores the message at most once. The producer makes another attempt only if it has received no "
+    "success code (SEND_OK, FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE) for an earlier attempt. So a message can be "
+    "stored twice if the broker stored it, but the broker's answer was lost. For delayed messages, see P-DUP-4.",
     source="ref:ha-semantics#P-DUP-1, #P-SEND-1",
     mutants=("retries_after_success",),
     visible="client",
@@ -229,9 +232,9 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
     "P-DUP-4",
     "A consumer group finds at most one copy of a message for each attempt to send it, and for each time that a consumer returns it for a "
     "retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group, until that broker group "
-    "has run for 70 s without a fault since the message was due. A clean stop counts as such a crash if it comes within 70 s after a "
-    "fault in the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine counts as a "
-    "fault until its broker group has a master, and enough brokers for SEND_OK.",
+    "has run for 70 s without a fault since the message was due. A clean stop counts as a crash if it comes within 70 s after a fault in "
+    "the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine counts as a fault until "
+    "its broker group has a master, and enough brokers for SEND_OK.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
@@ -264,9 +267,10 @@ def copies_are_counted(history: History) -> Witnesses:
 @clause(
     "P-DUP-5",
     "A consumer that stops cleanly commits its offsets first, so the messages that it has finished are not delivered again. This requires "
-    "that the queue was still assigned to the consumer, and that the queue's master was running. This requires also that no process was "
-    "paused and no fault of a link, a disk or a clock was active, except in other broker groups and at the consumers of other consumer "
-    "groups. The promise ends if a broker of that queue stops, or if another consumer of the group leaves without such a commit.",
+    "that the queue was still assigned to the stopping consumer, and that the queue's master was running. This requires also that no "
+    "process was paused and no fault of a link, a disk or a clock was active, except in other broker groups and at the consumers of other "
+    "consumer groups. Exception: finished messages may be delivered again once a broker of their queue stops, or once another consumer of "
+    "the group leaves without the commit of a clean stop.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )

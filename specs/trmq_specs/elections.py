@@ -22,18 +22,21 @@ longer than the retention time. The affected broker then copies the log again.
 
 **Not promised**:
 
-- That a record is kept if it was acknowledged or read before faults that the broker group does not survive (P-EL-R2).
-- That a record or a change of metadata is kept if it is from before a forced switch. In a *forced switch*, an operator makes other brokers
-  the voters without the help of a master. This counts as a fault that the group does not survive. The page `sites` says what is promised
-  then.
-- Anything about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a send with `WAIT=false`.
-- That the group has a master while every member of the SyncStateSet is down, or after all members have lost their disks. Under Apache's
-  controller, a new master is the only member of the set until a slave has caught up. That is so even if the new master never begins to
-  serve.
-- That the group elects a new master while the old master runs with a full disk.
-- That the group has a master after a majority of the voters has lost its disks, until an operator confirms the possible loss (P-SITE-5).
-- That a message was not stored if its send got no success code (P-EL-R1).
-- That a change of a topic, a consumer group or an offset is kept if the master is an Apache broker, or that such a master knows of earlier
+- Even a record that was acknowledged or read may be lost, if faults follow that the broker group does not survive (P-EL-R2). The table on
+  this page lists the faults that a group survives.
+- A record or a change of metadata from before a forced switch may be lost. In a *forced switch*, an operator makes other brokers the voters
+  without the help of a master. This counts as a fault that the group does not survive. The page `sites` says what is promised after a
+  forced switch.
+- The clauses of this page promise nothing about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a
+  send with `WAIT=false`.
+- A broker group may have no master while every member of the SyncStateSet is down, or after all members have lost their disks. Under
+  Apache's controller, a new master is the only member of the set until a slave has caught up. That is so even if the new master never
+  begins to serve.
+- While a master runs with a full disk, its broker group may fail to elect a new master.
+- After a majority of the voters has lost its disks, the broker group may have no master until an operator confirms the possible loss
+  (P-SITE-5).
+- A message may be stored even though its send got no success code (P-EL-R1).
+- If the master is an Apache broker, a change of a topic, a consumer group or an offset may be lost, and that master may not know of earlier
   changes.
 """
 
@@ -381,8 +384,9 @@ def one_master_per_epoch(history: History) -> Witnesses:
 @clause(
     "P-EL-2",
     "A master saves its epoch durably before it begins to serve. In the logs at the end of a run, each acknowledged record lies in an "
-    "epoch of the master that acknowledged it. This covers the records that the broker group must keep (P-EL-4). Exception: the master "
-    "recognised the send as a retry with its duplicate window, and answered with the position of the first copy.",
+    "epoch of the master that acknowledged it. This covers the records that the broker group must keep (P-EL-4). Exception: a record may "
+    "lie in another master's epoch if the acknowledging master recognised the send as a retry with its duplicate window, and answered "
+    "with the position of the first copy.",
     source="ref:ha-semantics#P-EP-1",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
     modes=ELECTED,
@@ -480,9 +484,9 @@ def read_is_kept(history: History) -> Witnesses:
 @clause(
     "P-EL-6",
     "In Raft mode, a majority of the voters has a record when the producer gets its success code. Under SYNC_FLUSH, the copies of these "
-    "voters are durable. Exception: a broker that has lost data, or has a damaged log, counts as having the record until all faults have "
-    "ended and all brokers have caught up. This requires that the broker group survives its faults (the page `elections` lists the faults "
-    "that a group survives).",
+    "voters are durable. Exception: a broker that has lost data, or has a damaged log, counts as having an acknowledged record until all "
+    "faults have ended and all brokers have caught up. This requires that the broker group survives its faults (the page `elections` "
+    "lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -503,9 +507,9 @@ def a_majority_has_it(history: History) -> Witnesses:
 @clause(
     "P-EL-7",
     "Every member of the controller's SyncStateSet has every acknowledged record, from the moment at which it is added to the set. Under "
-    "SYNC_FLUSH, the member's copy is durable. Exception: the member has lost data, or its log was damaged, since the last moment at "
-    "which no fault was active and all brokers had caught up. This requires that the broker group survives its faults (the page "
-    "`elections` lists the faults that a group survives).",
+    "SYNC_FLUSH, the member's copy is durable. Exception: a member of the SyncStateSet may lack an acknowledged record if the member has "
+    "lost data, or its log was damaged, since the last moment at which no fault was active and all brokers had caught up. This requires "
+    "that the broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-SSS-2",
     upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
     modes=CONTROLLER,
@@ -564,9 +568,10 @@ def the_set_changes_in_order(history: History) -> Witnesses:
 
 @clause(
     "P-EL-9",
-    "After a new master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later. Exceptions: "
-    "the send is a retry, and the earlier master has already committed its first copy (P-EL-4); or an operator has replaced the voters in "
-    "a forced switch, and the earlier master has not heard of that (P-SITE-3).",
+    "After a new master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later. Exception: a "
+    "master of an earlier epoch may give a success code to a retry whose first copy it has already committed (P-EL-4). Exception: a "
+    "master of an earlier epoch may give success codes if an operator has replaced the voters in a forced switch, and this master has not "
+    "heard of the switch (P-SITE-3).",
     source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -588,8 +593,9 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-EL-10",
-    f"Within {HEALS_S:g} s after the last fault has ended, all brokers of the broker group have caught up with one master, and a send "
-    "succeeds. When the sends stop, the logs of all brokers become equal, and every broker serves all messages of its queue.",
+    f"Within {HEALS_S:g} s after the last fault has ended, all brokers of the broker group have caught up with one master, and a producer "
+    "gets a success code for a send. When the sends stop, the logs of all brokers become equal, and every broker serves all messages of "
+    "its queue.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -634,10 +640,10 @@ def the_consumers_get_everything(history: History) -> Witnesses:
     "P-EL-12",
     "If a change of a topic, a consumer group or a consumer offset got a success code, the newest master never shows an older value. This "
     "requires that the broker group survives the faults after the change (the page `elections` lists the faults that a group survives). "
-    "Exception: a change that got no success code may still take effect at any time. If a commit of an offset got no success code, a "
-    "slave may lower that offset to the end of its queue or, after a change of master, to the offset where the logs may differ.",
+    "Exception: a change that got no success code may still take effect at any time. Exception: if a commit of an offset got no success "
+    "code, a slave may lower that offset to the end of its queue or, after a change of master, to the offset where the logs may differ.",
     source="ref:ha#3",
-    upstream="slaves copy this metadata every few seconds, so a new master may lack the last changes",
+    upstream="slaves copy topics, consumer groups and offsets every few seconds, so a new master may lack the last changes",
     modes=ELECTED,
     faults=FAULTS,
     visible="client",
@@ -722,8 +728,8 @@ def a_sound_master_stays(history: History) -> Witnesses:
 @clause(
     "P-EL-16",
     "In controller mode, at least inSyncReplicas brokers have a record when the producer gets its SEND_OK. Exception: a broker that has "
-    "lost data counts as having the record until all faults have ended and all brokers have caught up. This requires that the broker "
-    "group survives its faults (the page `elections` lists the faults that a group survives).",
+    "lost data counts as having an acknowledged record until all faults have ended and all brokers have caught up. This requires that the "
+    "broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha#4.6",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=CONTROLLER,
@@ -740,8 +746,8 @@ def enough_brokers_have_it(history: History) -> Witnesses:
     "P-EL-17",
     "In Raft mode, a master commits its log only up to a record that is of its own epoch, and that a majority of the voters has. The "
     "master commits only while it knows of no later term. Under SYNC_FLUSH, the copies of that majority are durable. Exception: a broker "
-    "that has lost data counts as having the record until all faults have ended and all brokers have caught up. This requires that the "
-    "broker group survives its faults (the page `elections` lists the faults that a group survives).",
+    "that has lost data counts as having a committed record until all faults have ended and all brokers have caught up. This requires "
+    "that the broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-5",
     upstream="DLedger commits old records by count (ref:ha#H30)",
     modes=VOTE,
@@ -770,10 +776,12 @@ def has_no_heir(history: History, served: MajorityServed) -> bool:
     "P-EL-18",
     f"A broker group accepts a send and delivers the message within {HEALS_S:g} s after a majority of its brokers and its controller are "
     "free of faults again. This is true whatever faults came before, and although the other brokers stay dead, paused, cut off or slow. A "
-    "slow broker may remain the master. Exceptions: a broker of that majority is a new voter that has not yet reached all other voters; a "
-    "broker of that majority has lost data since the last moment at which no fault was active and all brokers had caught up; a broker of "
-    "that majority is a voter that has not caught up with a commit since its last power cut under ASYNC_FLUSH; or the last master is "
-    "dead, paused or cut off, and its SyncStateSet contains no broker of that majority.",
+    "slow broker may remain the master. Exception: a broker group need not serve again if its fault-free majority of brokers includes a "
+    "new voter that has not yet reached all other voters. Exception: a broker group need not serve again if its fault-free majority "
+    "includes a broker that has lost data since the last moment at which no fault was active and all brokers had caught up. Exception: a "
+    "broker group need not serve again if its fault-free majority includes a voter that has not caught up with a commit since its last "
+    "power cut under ASYNC_FLUSH. Exception: a broker group need not serve again if its last master is dead, paused or cut off, and this "
+    "master's SyncStateSet contains no broker of the group's fault-free majority.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     upstream="not compared",

@@ -9,16 +9,18 @@ an impossible report, or a slave gets bytes that do not continue its log, it ign
 message. A slave whose log is longer than its master's log is not a copy, so the master neither serves nor counts that slave. If a former
 master returns as a slave, it saves its *diverged tail* to a file: the records at the end of its log that the new master does not have.
 
-Other sources: `DefaultHAConnection` and `DefaultHAClient` of Apache RocketMQ 5.4.0. Known violations in Apache RocketMQ: apache/rocketmq
-#3015 and #1155 (a report beyond the log is accepted), #10666 (a truncated tail stays valid on disk); ref:ha#H1, #H2, #H5, #H6.
+The clauses of this page are also based on the classes `DefaultHAConnection` and `DefaultHAClient` in the source code of Apache RocketMQ
+5.4.0. Apache RocketMQ is known to violate some clauses of this page: see its GitHub issues apache/rocketmq #3015 and #1155 (a report beyond
+the log is accepted) and #10666 (a truncated tail stays valid on disk), and ref:ha#H1, #H2, #H5, #H6.
 
 **Not promised**:
 
-- That a slave has data that its master has not sent yet.
-- That a master and a slave compare their logs below the offset at which their connection begins. If a peer speaks only Apache's replication
-  protocol, and its log differs below that offset but is not longer, nothing detects the difference.
-- That a broker notices a silent peer in less than 20 seconds.
-- That a master notices damage to a header or a property that has no checksum, before a slave copies the damaged record (P-DMG-1).
+- A slave lacks the data that its master has not sent yet.
+- A master and a slave do not always compare their logs below the offset at which their connection begins. If a peer speaks only Apache's
+  replication protocol, and its log differs below that offset but is not longer, nothing detects the difference.
+- A broker may need 20 seconds to notice that the peer of a replication connection has gone silent.
+- If a header or a property of a record is damaged and has no checksum, a slave may copy the damaged record before the master notices the
+  damage (P-DMG-1).
 """
 
 from __future__ import annotations
@@ -176,7 +178,7 @@ def followed(history: History) -> Iterator[tuple[LogSnapshot, LogSnapshot]]:
 @clause(
     "P-HA-1",
     "While a master replicates to a slave, their commit logs are equal byte for byte in the range of offsets that both have. Exception: "
-    "if one of the two logs was corrupted on disk, the clause does not apply until that disk is replaced.",
+    "if the master's or the slave's log was corrupted on disk, the two logs may differ until that disk is replaced.",
     source=ARTICLE,
     mutants=("longer_slave_accepted", "slave_serves_other_bytes"),
     upstream="broken after a master has lost the end of its log: the logs differ from that offset on",
@@ -217,7 +219,8 @@ def pieces_follow(history: History) -> Witnesses:
 @clause(
     "P-HA-3",
     "On one connection, the offsets that a slave reports to its master never decrease, and never exceed what the slave has written. Under "
-    "SYNC_FLUSH, they never exceed what the slave has flushed to disk. Exception: the slave speaks only Apache's replication protocol.",
+    "SYNC_FLUSH, they never exceed what the slave has flushed to disk. Exception: the promise does not apply to a slave that speaks only "
+    "Apache's replication protocol.",
     source=f"{CLIENT}#reportSlaveMaxOffset",
     mutants=("report_before_write", "report_before_sync"),
     upstream="holds for the page cache; the flushed offset is ignored",
@@ -268,8 +271,8 @@ def liars_are_dropped(history: History) -> Witnesses:
 @clause(
     "P-HA-5",
     "If the connection between a master and a slave works and no messages are sent, the slave catches up with the master within 10 s. "
-    "After a reconnect, the limit is 15 s. Exception: if one of the two logs was corrupted on disk, the clause does not apply until that "
-    "disk is replaced.",
+    "After a reconnect, the limit is 15 s. Exception: if the master's or the slave's log was corrupted on disk, the slave need not catch "
+    "up until that disk is replaced.",
     source=CLIENT,
     kind="eventually",
     mutants=("push_stops", "no_reconnect"),
@@ -394,7 +397,8 @@ def only_filler(data: bytes) -> bool:
 @clause(
     "P-HA-9",
     "If a former master truncates its log to follow the new master, it saves the removed records (the tail) to a file. These records "
-    "never reappear in its log. Exception: the removed bytes may reappear if they are only the filler at the end of a commit log file.",
+    "never reappear in its log. Exception: bytes that a truncation has removed may reappear if they are only the filler at the end of a "
+    "commit log file.",
     source="apache/rocketmq #10666; ref:design#D7",
     mutants=("tail_is_dropped", "cut_is_not_durable"),
     upstream="broken: the truncated tail is back after a power loss",
@@ -417,7 +421,7 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
 @clause(
     "P-HA-10",
     "When a slave of the broker group starts, its master serves it within 5 s, however many unidentified peers are connected to the "
-    "replication port. Exception: the slave stops or is paused before the master has served it.",
+    "replication port. Exception: the promise does not apply if the slave stops or is paused before the master has served it.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),

@@ -13,14 +13,15 @@ descriptor, or has a slow disk.
 
 **Not promised**:
 
-- That another broker becomes the master if only some clients cannot reach the master, or if the master lacks CPU time.
-- That no message is delivered twice. If a broker is not sure that a consumer's offset belongs to its current log, it moves the consumer
-  back.
-- That a consumer gets a message that the master's retention has deleted.
-- That a consumer without a trail is moved back, if it returns more than fileReservedTime after the broker group has lost records. (A
-  *trail* is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the broker, and Apache's clients do not.)
-- That a broadcasting consumer without a trail is moved back by a master that cannot know that records were lost. An example is a master
-  that has no slave, and whose disk was erased.
+- A master may keep its role if only some clients cannot reach it, or if it lacks CPU time.
+- A message may be delivered twice. If a broker is not sure that a consumer's offset belongs to its current log, it moves the consumer back
+  to an earlier offset.
+- A consumer may never get a message that the master's retention has deleted.
+- The broker may fail to move a consumer without a trail back to an earlier offset, if the consumer returns more than fileReservedTime after
+  the broker group has lost records. (A *trail* is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the
+  broker, and Apache's clients do not.)
+- A master that cannot know that records were lost may fail to move a broadcasting consumer back to an earlier offset, if that consumer
+  sends no trail (a sample of the messages that it has read). An example is a master that has no slave, and whose disk was erased.
 """
 
 from __future__ import annotations
@@ -380,7 +381,7 @@ def useless_moves_become_rare(history: History) -> Witnesses:
     "`trmq ha status` reports why a master is unhealthy, also in a broker group without elections. It also reports a proxy that cannot "
     "reach a master.",
     source="ref:client#1",
-    upstream="no tool knows of these faults",
+    upstream="no tool reports an unhealthy master, or a proxy that cannot reach a master",
     modes=GROUPS,
     visible="client",
     mutants=("the_status_ignores_fitness",),

@@ -11,16 +11,17 @@ a clean restart of a client is not a fault either. The clauses check a history o
 
 A consumer's *position* is the offset of its next message. The application may choose this position, and an operator may reset it.
 
-Source: ref:client#4, #5.
+The clauses of this page are based on the description of Apache's clients in ref:client#4, #5.
 
 **Not promised**:
 
-- Anything about a rebalance between running consumers, a failed message, a rate limit or an expired message. Other pages cover these
-  subjects.
-- Anything about consumers that pop.
-- That a commit reaches the master during a planned change. Nor that a commit reaches the master in time, if one of Apache's clients has an
-  old route and sends the commit to a former master.
-- That Apache's clients shorten their own waits. They wait 3 s after an error, and up to 30 s for the next route or heartbeat.
+- The clauses of this page promise nothing about a rebalance between running consumers, a failed message, a rate limit or an expired
+  message. Other pages cover these subjects.
+- The clauses of this page promise nothing about consumers that pop.
+- A commit of an offset may fail to reach the master during a planned change (a clean restart of a server, or a leadership transfer). A
+  commit may also fail to reach the master in time, if one of Apache's clients has an old route and sends the commit to a former master.
+- trmq does not promise to shorten the waits inside Apache's clients. These clients wait 3 s after an error, and up to 30 s for the next
+  route or heartbeat.
 """
 
 from __future__ import annotations
@@ -232,8 +233,8 @@ def possible_commits(history: History, commits: list[CommitSent], at: float) -> 
     "Without a fault, a broker never moves a consumer to another offset. No answer to a pull tells the consumer to continue elsewhere, no "
     "message is skipped, and the master returns the consumer group's last committed offset. A commit may take 1 s to arrive. A commit may "
     "be lost if it goes to a slave, or if it is sent during a planned change (a clean restart of a server, or a leadership transfer). "
-    "Exception: an operator has reset the consumer group to the new offset within the last 35 s, and these 35 s begin again after each "
-    "planned change that starts within them.",
+    "Exception: a broker may move a consumer to an offset to which an operator has reset the consumer group within the last 35 s. These "
+    "35 s begin again after each planned change (a clean restart of a server, or a leadership transfer) that starts within them.",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),
@@ -257,8 +258,8 @@ def never_moved(history: History) -> Witnesses:
     "Without a fault, a consumer is never kept waiting for stored messages. If a message has been stored for 1 s, a pull at its offset "
     "gets messages within 1 s. That limit does not apply to a pull during a planned change (a clean restart of a server, or a leadership "
     "transfer). Nor does it apply if the consumer has sent its subscription neither in the pull nor earlier on that connection. The "
-    "application gets each message within 1 s, or within 35 s after a planned change. Exception: an operator's reset of the consumer "
-    "group's offset is still taking effect (P-DAY-1).",
+    "application gets each message within 1 s, or within 35 s after a planned change. Exception: a consumer may be kept waiting while an "
+    "operator's reset of its consumer group's offset is still taking effect (P-DAY-1).",
     source=SOURCE,
     kind="eventually",
     modes=EVERYWHERE,
@@ -291,9 +292,10 @@ def never_held(history: History) -> Witnesses:
 
 @clause(
     "P-DAY-3",
-    "Without a fault, a consumer gets no message twice, not even after its own clean restart. Exceptions: the application has chosen to "
-    "read from that offset; an operator has reset the consumer group to that offset; or the consumer starts after its last commit may "
-    "have been lost, because that commit went to a slave or was sent during a planned change (P-DAY-1).",
+    "Without a fault, a consumer gets no message twice, not even after its own clean restart. Exception: a consumer may get a message "
+    "again if the application has chosen to read from the message's offset. Exception: a consumer may get a message again if an operator "
+    "has reset the consumer group to the message's offset. Exception: a consumer may get a message again if it starts after its last "
+    "commit may have been lost, because that commit went to a slave or was sent during a planned change (P-DAY-1).",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),

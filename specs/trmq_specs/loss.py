@@ -21,16 +21,17 @@ follows a little later. So a fault between these two moments already destroys a 
 (ref:ha-semantics#B3). A slave's fault does not count in three cases: it came before the slave's write, the slave wrote the record again
 afterwards, or the promised number of other slaves still have the record.
 
-The function `may_lose` says, for each fault of the master, which messages may be lost. It applies the stricter rules of this page to
-ref:ha-semantics#B.
+The function `may_lose` says, for each fault of the master, which messages may be lost. It applies the stricter rules of this page to the
+cases that are listed for Apache RocketMQ in ref:ha-semantics#B.
 
 **Not promised**:
 
-- Anything about messages that were not answered with SEND_OK.
-- That a message survives if overlapping faults destroy all its promised copies.
-- That a message survives if the operator promotes a slave that lacks the message.
-- That a message survives if a master has lost the end of its log, and continues with a second slave that also lacks this part.
-- That a message is readable while the only broker that has it is down.
+- trmq promises nothing about a message whose send was not answered with SEND_OK.
+- A message may be lost if overlapping faults destroy all the copies that its SEND_OK promised.
+- A message may be lost if the operator promotes a slave that lacks the message.
+- A message may be lost if a master has lost the end of its log with that message, and continues with a second slave that also lacks this
+  part of the log.
+- A message may be unreadable while the only broker that has it is down.
 """
 
 from __future__ import annotations
@@ -336,8 +337,8 @@ def outcomes(history: History) -> list[tuple[SendAnswered, bool, bool]]:
     "P-LOSS-1",
     "A message that was answered with SEND_OK is still readable at the end of the run, unless later faults destroyed every copy that the "
     "answer promised. SEND_OK promises the master's copy. If a SYNC_MASTER needs k copies, SEND_OK also promises the copies of k-1 "
-    "slaves. Exception: if a broker's log is corrupted, each stop of that broker may destroy its copy, until its disk is replaced. The "
-    "promise ends when retention deletes the message.",
+    "slaves. Exception: if a broker's log is corrupted, each stop of that broker may destroy its copy of a message, until its disk is "
+    "replaced. Exception: a message need not be readable after retention has deleted it.",
     source=ARTICLE,
     mutants=("ack_before_report", "report_before_write", "longer_slave_accepted", "ack_before_the_flush"),
     upstream="broken in the cases marked in ref:ha-semantics#B",

@@ -1,7 +1,7 @@
 """# Once: three remedies for the duplicate after a lost answer
 
-If a master stores a message and dies before it answers, the producer sends the message again. One article asks how to avoid this duplicate
-(ref:articles#practice). P-DUP-2 shows the duplicate. Three remedies remove it, and each is off by default:
+If a master stores a message and dies before it answers, the producer sends the message again. An article about RocketMQ asks how to avoid
+this duplicate (ref:articles#practice). P-DUP-2 shows the duplicate. Three remedies remove it, and each is off by default:
 
 - A broker can have a *duplicate window*: a list of the message ids (UNIQ_KEY) of its latest messages. The window follows the replicated
   log, so a new master has it too. If the broker recognises a retry, it answers with the position of the first copy. That answer is SEND_OK
@@ -14,15 +14,17 @@ If a master stores a message and dies before it answers, the producer sends the 
 If a broker group elects its master, trmq's producer needs no duplicate window. The producer marks each send that it repeats, and the next
 master looks for the first copy in its log.
 
-Other sources: ref:design#D6. Apache RocketMQ 5.4.0 has none of the three remedies.
+The reasons for trmq's design of the three remedies are in ref:design#D6. Apache RocketMQ 5.4.0 has none of the three remedies.
 
 **Not promised**:
 
-- That a duplicate is recognised beyond a window's limits of count and time, or at a broker that has no window. The marked repeats of trmq's
-  producer are recognised without a window.
-- That a broker in a group without elections stores the rest of a batch that a failover has cut, once the batch's queue has later messages.
-- That a broker recognises a retry after it has received another message with the same topic and UNIQ_KEY.
-- That a consumer recognises a message that another consumer of its group, or an earlier process, has acknowledged.
+- A duplicate may go unrecognised if it comes after the duplicate window's limit of count or of time, or if it reaches a broker that has no
+  duplicate window. A send that trmq's producer has marked as a repeat is recognised without a window.
+- In a broker group without elections, a failover may cut a batch, so that only its first part is stored. Once the batch's queue has later
+  messages, the broker may never store the rest of the batch.
+- A broker may fail to recognise the retry of a send after it has received another message with the same topic and message id (UNIQ_KEY).
+- A consumer's duplicate window may fail to recognise a message that another consumer of the same group, or an earlier process, has
+  acknowledged.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ from .history.event import event as recorded
 from .rebalance import ClusterHealth
 
 SOURCE = "ref:articles#practice; ref:design#D6"
-NO_WINDOW = "has no such window"
+NO_WINDOW = "has no duplicate window"
 NOTICE_S = 0.1
 """The time in which a waiting send must reach a new master (P-ONCE-5)."""
 
@@ -268,14 +270,14 @@ def finds_the_new_master(history: History) -> Witnesses:
 @clause(
     "P-ONCE-6",
     "If a broker group elects its master, each send of trmq's producer to a chosen queue is stored at most once, even if no broker has a "
-    "duplicate window. If the send succeeds, it has a record of its own at the offset in the answer. The queue has the messages in the "
-    "order in which the application called send. If a send fails, the message is not stored, unless the error says that it may be stored. "
-    "A send that fails does so within its timeout. That timeout does not include the time of retry_in_group, or the waits for room in the "
-    "client's send window, for a route, and for the answer whether a broker supports a requested delay. This requires trmq's brokers, and "
-    "that the broker group survives its faults (the page `elections` lists the faults that a group survives). This requires also that the "
-    "first copy of a repeated send lies in the part of the log that the master searches, which covers the last clientSendTimeoutMs plus "
-    "1 s. Concurrent sends can overtake each other if they wait in the client: for a route, for the compression of a large body, or "
-    "because 1,024 sends or 4 MiB are in flight to their broker.",
+    "duplicate window. If the send returns a result to the application and raises no error, the message has a record of its own at the "
+    "offset in the answer. The queue has the messages in the order in which the application called send. If a send fails, the message is "
+    "not stored, unless the error says that it may be stored. A send that fails does so within its timeout. That timeout does not include "
+    "the time of retry_in_group, or the waits for room in the client's send window, for a route, and for the answer whether a broker "
+    "supports a requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page `elections` lists "
+    "the faults that a group survives). This requires also that the first copy of a repeated send lies in the part of the log that the "
+    "master searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each other if they "
+    "wait in the client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight to their broker.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",
@@ -307,8 +309,8 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
     "With its default settings, no send of trmq's producer fails if a broker group of three voters loses its master, or if the producer's "
     "connection to that master is reset. The group must have been whole before: no fault was active, and all brokers had caught up. If a "
     "topic has only this broker group, a send to any of its queues is then stored exactly once. The same is true for a transaction that "
-    "is being committed. This requires that the broker group has answered a heartbeat of this client before, and that the election ends "
-    "within the send's timeout.",
+    "is being committed. This requires that the broker group has answered a heartbeat of the producer's client before, and that the "
+    "election of the next master ends within the send's timeout.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_producer_repeats_nothing",),

@@ -1,27 +1,28 @@
 """# Order
 
-The articles do not promise an order explicitly, but they name its basis: a producer chooses a queue (ref:articles#components). One queue of
-one broker has its messages in the order in which the broker accepted them. A producer controls that order if it chooses the queue and waits
-for each answer.
+The four articles about RocketMQ on which this specification is based do not promise an order explicitly, but they name its basis: a
+producer chooses a queue (ref:articles#components). One queue of one broker has its messages in the order in which the broker accepted them.
+A producer controls that order if it chooses the queue and waits for each answer.
 
 An orderly consumer group preserves this order. Only one consumer at a time has the queue's lock, which the master grants. That consumer
 handles one message, and begins the next message only when the first is finished. A failed message blocks its queue and is retried. A lock
 is a lease that expires: the broker keeps it for 60 s, and the consumer relies on it for 30 s. The consumer renews the lock every 20 s. If
 the broker group has slaves, the master writes the locks into its commit log, so that the next master knows them.
 
-Other sources: `ConsumeMessageOrderlyService` and `RebalanceLockManager` of Apache RocketMQ 5.4.0; ref:ha-semantics#P-ORD-1, #P-ORD-2;
-ref:client#6.
+The clauses of this page are also based on the classes `ConsumeMessageOrderlyService` and `RebalanceLockManager` in the source code of
+Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#P-ORD-1, #P-ORD-2, and in ref:client#6.
 
 **Not promised**:
 
-- Order across queues, or across a change in the number of queues.
-- Order between messages whose sends were in flight at the same time.
-- Order for a consumer group that does not consume in orderly mode.
-- That only one consumer at a time handles a message of a queue, after the lock's holder could not renew the lock for 30 s.
-- That only one consumer at a time handles a message of a queue during the 30 s after the start of a master whose log lacks the lock. Such a
-  master is a broker without slaves, or a former slave that was behind. Apache's masters forget all locks, and give no lock to the next
-  master.
-- That orderly consumers make progress without a master, or while an elected master cannot commit. No other broker grants locks.
+- trmq promises no order between the messages of different queues, and no order across a change in the number of queues.
+- Messages whose sends were in flight at the same time may be stored in any order.
+- A consumer group that does not consume in orderly mode may handle messages in any order.
+- If the holder of a queue's lock could not renew the lock for 30 s, two consumers may handle messages of that queue at the same time.
+- If a master starts and its log lacks a queue's lock, two consumers may handle messages of that queue at the same time during the next 30
+  s. A master can lack the lock if it is a broker without slaves, or a former slave that was behind. Apache's masters forget all locks, and
+  give no lock to the next master.
+- Orderly consumers may make no progress while their broker group has no master, or while an elected master cannot commit. No other broker
+  grants locks.
 """
 
 from __future__ import annotations
@@ -173,8 +174,9 @@ def has_record(history: History, start: BrokerStarted, grant: QueuesLocked) -> b
 @clause(
     "P-ORD-1",
     "If a message is sent to a queue after the producer got the answer for another message in that queue, the later message gets a "
-    "greater offset. Exceptions: between the two sends, a machine of that broker group failed or the group's master was replaced; or the "
-    "later send is a retry, which a broker with a duplicate window may answer with the offset of the first copy.",
+    "greater offset. Exception: the later of two messages need not get the greater offset if, between the two sends, a machine of the "
+    "queue's broker group failed or the group's master was replaced. Exception: the later of two messages need not get the greater offset "
+    "if its send is a retry, which a broker with a duplicate window may answer with the offset of the first copy.",
     source=TAKEN,
     mutants=("offsets_in_the_order_of_ids",),
 )
@@ -215,9 +217,9 @@ def offsets_ascend(history: History) -> Witnesses:
 @clause(
     "P-ORD-2",
     "In an orderly consumer group, no message of a queue overtakes an unfinished message, and only one consumer at a time handles a "
-    "message of that queue. Exception: a second consumer may begin once the first consumer's lock is 30 s old, or within 30 s after the "
-    "start of a master whose log lacks that lock. A new master's log counts as lacking a lock if the master that granted the lock had "
-    "already been replaced, or sent nothing to its slaves after the grant.",
+    "message of that queue. Exception: a second consumer may begin to handle a message of the same queue once the first consumer's lock "
+    "of the queue is 30 s old, or within 30 s after the start of a master whose log lacks that lock. A new master's log counts as lacking "
+    "a lock if the master that granted the lock had already been replaced, or sent nothing to its slaves after the grant.",
     source=IN_ORDER,
     upstream="broken: each new master has forgotten all locks",
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once", "a_manual_master_forgets_its_locks"),
@@ -293,7 +295,8 @@ def only_with_a_lock(history: History) -> Witnesses:
     "P-LCK-4",
     "In a broker group with elections, no master grants a queue's lock while another consumer's lease of that lock is still valid, even "
     "if an earlier master granted that lease. A lease ends when the consumer releases the lock, or after 30 s. This requires that the "
-    "broker group survives the faults since that lease was granted (the page `elections` lists the faults that a group survives).",
+    "broker group survives the faults since the other consumer's lease was granted (the page `elections` lists the faults that a group "
+    "survives).",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: a new master has no locks, unless `lockInStrictMode` makes the master ask the other brokers",
     modes=ELECTED,
@@ -320,8 +323,8 @@ def one_lease_across_masters(history: History) -> Witnesses:
     "P-LCK-5",
     "In a broker group without elections, a queue's lock outlasts the master that granted it, once the slave has copied the log after the "
     "grant. No later master grants that lock to another consumer while the lease is valid. The lease ends when the consumer releases the "
-    "lock, or after 30 s. This requires that the slave was connected during the grant, that the master could write its log, and that each "
-    "later master has that part of the log.",
+    "lock, or after 30 s. This requires that the slave was connected while the master granted the lock, that the master could write its "
+    "log, and that each later master has the part of the log with the grant.",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: each new master has forgotten all locks",
     modes=PAIRS,

@@ -48,17 +48,12 @@ def sentences(text: str) -> list[str]:
 
 
 def promise_and_exemptions(clause: Clause) -> tuple[str, list[str]]:
-    """Splits `clause.says` into the promise and a list of exemptions, each written as a sentence.
+    """Splits `clause.says` into the promise and a list of exemptions.
 
-    Each sentence behind the promise is one exemption. After "Exceptions:", each item between semicolons is one.
+    Each exemption begins with one of the phrases of `EXEMPTIONS`, and includes the sentences up to the next of these phrases.
     """
     promise, *rest = EXEMPTIONS.split(clause.says)
-    items = list[str]()
-    for sentence in (sentence for part in rest for sentence in sentences(part)):
-        is_list = sentence.startswith("Exceptions: ")
-        items += sentence.removeprefix("Exceptions: ").split("; ") if is_list else [sentence.removeprefix("Exception: ")]
-    bare = (re.sub(r"^[Oo]r |\.$", "", item) for item in items)
-    return promise, [f"{item[0].upper()}{item[1:]}." for item in bare]
+    return promise, rest
 
 
 def fields(clause: Clause) -> dict[str, Any]:

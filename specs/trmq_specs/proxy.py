@@ -13,20 +13,21 @@ The next master may be the same broker, if only its process had ended.
 
 **Not promised**:
 
-- That a connection outlasts its master if it comes from trmq's own client, or if the proxy forwards its TLS without decrypting it. Such a
-  connection ends with its master, and the client must retry.
-- That a retry which the client itself makes stores no second copy, unless the brokers have a duplicate window (P-ONCE-1).
-- That an Apache broker stores a send only once if the proxy repeats it.
-- That a send succeeds while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
-- That a request succeeds if a master had read it when its machine died, and the same broker is also the next master. A reboot takes longer
-  than the request's timeout.
-- That a slave serves a pull while a name server still lists the dead master. If the master of a group without elections dies without
-  closing its connections, that lasts 20 s.
-- That the brokers keep their ports at the proxy after all name servers have lost their disks while no proxy ran, unless the broker groups
+- A connection through the proxy ends when its master fails, if the connection comes from trmq's own client, or if the proxy forwards its
+  TLS without decrypting it. The client must then retry.
+- A retry that the client itself makes may store a second copy of the message, unless the brokers have a duplicate window (P-ONCE-1).
+- If the proxy repeats a send at an Apache broker, that broker may store the message twice.
+- A send may fail while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
+- A request may fail if a master had read it when the master's machine died, and the same broker is also the next master. A reboot takes
+  longer than the request's timeout.
+- While a name server still lists a dead master, a pull through the proxy may not be served by a slave. If the master of a broker group
+  without elections dies without closing its connections, the name server lists it for 20 s more.
+- The brokers may get other ports at the proxy after all name servers have lost their disks while no proxy ran, unless the broker groups
   have names such as `broker-a`.
-- That all proxies use the same ports at once, if two proxies give the same port number to two new broker groups, and one proxy's write of
-  that choice takes over 50 ms longer than the other's.
-- That a port refuses a broker of another group, if this broker has taken over the address of the port's broker and has not registered yet.
+- The proxies may use different ports for a while, if two proxies give the same port number to two new broker groups, and one proxy's write
+  of that choice takes over 50 ms longer than the other's.
+- A port of the proxy may lead to a broker of another broker group, if this broker has taken over the address of the port's own broker and
+  has not registered yet.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ MACHINE_FAULTS = ("close", "kill", "power")
 MACHINE_DELIVERED_S = 5.0
 TWO_POLLS_S = 70.0
 """The time for two route polls of an official client. The first poll may go to the dead machine, and run into its timeout."""
-ONE_FAILOVER = "Exception: a further fault or change of the master ends this promise until the group is settled again."
+ONE_FAILOVER = "Exception: a further fault or change of the master ends the promise until the broker group is settled again."
 
 
 @event
@@ -540,8 +541,8 @@ def periods(history: History) -> list[Period]:
     "P-PXY-5",
     "A client that never retries keeps its connection through the proxy to a settled broker group, even during a failover of at most "
     f"{LISTED_S:g} s. A group is settled if it has no fault, all its brokers have caught up, and a message has gone through the proxy "
-    f"since the last fault. The client's send succeeds, unless a failover ends more than {LISTED_S:g} s after the send began, or more than "
-    f"{ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER}",
+    f"since the last fault. The client's send ends without an error, unless a failover ends more than {LISTED_S:g} s after the send began, "
+    f"or more than {ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER}",
     source="ref:articles#sending; ref:client#3",
     upstream="a send with a queue selector fails, and the next sends fail too until the client asks for the route",
     modes=EVERYWHERE,

@@ -12,8 +12,9 @@ member if its log starts at an earlier offset.
 
 **Not promised**:
 
-- That a Raft group has a leader while no majority is available, or that it elects its first leader before all members are present.
-- Anything about a member that returns with an old copy of its disk, or that sends false information.
+- A Raft group may have no leader while no majority of its members is available. A new Raft group may not elect its first leader until all
+  members are present.
+- The clauses of this page promise nothing about a member that returns with an old copy of its disk, or that sends false information.
 """
 
 from __future__ import annotations
@@ -468,10 +469,11 @@ def winners_know_their_doubts(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-15",
-    "A Raft group elects no leader while the member with the best log may be absent. That is so in three cases. First, a new group has "
-    "not yet reached all its members and standbys. Second, a voter that is needed for the majority has lost records, and has not yet "
-    "reached all other members. Third, a majority has restarted with empty data directories, and no operator has confirmed the possible "
-    f"loss. Within {REPLACED_S:g} election timeouts after such a case has ended, a member with the best log is the leader.",
+    "A Raft group elects no leader while the member that has the best (most up-to-date) log of all members may be absent. That is so in "
+    "three cases. First, a new group has not yet reached all its members and standbys. Second, a voter that is needed for the majority "
+    "has lost records, and has not yet reached all other members. Third, a majority has restarted with empty data directories, and no "
+    f"operator has confirmed the possible loss. Within {REPLACED_S:g} election timeouts after such a case has ended, a member with the "
+    "best log of all members is the leader.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="DLedger lets an empty member vote at once",
@@ -487,7 +489,8 @@ def the_best_log_is_awaited(history: History) -> Witnesses:
     "P-RAFT-16",
     "If the leader dies, and one follower's log has older records than the logs of the other followers, that follower becomes the next "
     "leader. Under any other leader, consumers would skip those older records. This applies if the Raft group had no fault and no lagging "
-    "member before. Exception: that follower's requests do not reach a majority.",
+    "member before. Exception: the follower whose log has the older records need not become the next leader if its requests do not reach "
+    "a majority of the members.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=ELECTED,

@@ -15,17 +15,19 @@ A fault of any broker can disturb the assignment of a consumer group's queues, f
 while any master lists it. And if a broker group leaves a topic's route, the shares of all consumers change. This applies to the queues of
 the group's retry topic too.
 
-Other sources: `RebalanceImpl` and `AllocateMessageQueueAveragely` of Apache RocketMQ 5.4.0; ref:client#5.
+The clauses of this page are also based on the classes `RebalanceImpl` and `AllocateMessageQueueAveragely` in the source code of Apache
+RocketMQ 5.4.0, and on the description of Apache's clients in ref:client#5.
 
 **Not promised**:
 
-- That no message arrives twice while queues move between consumers.
-- That a queue of an orderly consumer group moves quickly while a handler is working on one of its messages.
-- That the consumers' shares contain equal numbers of messages.
-- That a consumer whose machine goes silent is removed from its group in less than 120 s.
-- Anything while consumers and brokers cannot reach each other.
-- Anything if the consumers of one group subscribe to different topics, or use different allocation strategies.
-- That all queues are assigned under a strategy that omits queues (allocation by configuration, or by machine room).
+- While queues move between consumers, a message may arrive twice.
+- In an orderly consumer group, a queue may take long to move to another consumer while a handler is working on one of the queue's messages.
+- The queues of one consumer may contain more messages than the queues of another consumer of the same group.
+- If a consumer's machine goes silent, the consumer may stay in its consumer group for 120 s before the broker removes it.
+- While consumers and brokers cannot reach each other, trmq promises nothing about the assignment of queues.
+- If the consumers of one consumer group subscribe to different topics, or use different allocation strategies, trmq promises nothing about
+  the assignment of queues.
+- Some queues may have no consumer under an allocation strategy that omits queues (allocation by configuration, or by machine room).
 """
 
 from __future__ import annotations

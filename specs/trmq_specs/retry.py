@@ -13,15 +13,17 @@ A send-back is *confirmed* when the broker has answered with success, and the st
 if it is not confirmed. It is also in doubt if the consumer or the queue's master was down or had a fault at that time, or in the 40 s
 before.
 
-Other sources: `AbstractSendMessageProcessor#consumerSendMsgBack` and `ConsumeMessageConcurrentlyService` of Apache RocketMQ 5.4.0;
-ref:ha-semantics#P-RTY-1, #P-RTY-2; ref:client#6.
+The clauses of this page are also based on `AbstractSendMessageProcessor#consumerSendMsgBack` and `ConsumeMessageConcurrentlyService` in the
+source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#P-RTY-1, #P-RTY-2, and in ref:client#6.
 
 **Not promised**:
 
-- That retried messages arrive in any particular order.
-- That a message is not handled twice when the answer to a send-back is lost (P-DUP-R5).
-- That the limit of retries is obeyed while no broker accepts the send-back. The handler may then get the message more often.
-- Anything for orderly consumers (they retry locally) or broadcasting consumers (they drop a failed message).
+- Retried messages may arrive in any order.
+- A message may be handled twice if the broker's answer to a send-back (the request that returns a failed message) is lost (P-DUP-R5).
+- While no broker accepts the send-back (the request that returns a failed message), the handler may get the message more often than the
+  limit of retries allows.
+- The clauses of this page promise nothing for orderly consumers, which retry locally, or for broadcasting consumers, which drop a failed
+  message.
 """
 
 from __future__ import annotations
@@ -135,8 +137,8 @@ def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None
 @clause(
     "P-RTY-1",
     "If a consumer returns a failed message to the broker after k tries, the message arrives again as try k+1. It does not arrive before "
-    "the delay of level 3+k has elapsed, or the delay of the level that the consumer requested. Exception: the message may arrive early "
-    "if the broker is the only broker of its group, and its wall clock was set (P-TMR-1).",
+    "the delay of level 3+k has elapsed, or the delay of the level that the consumer requested. Exception: a retry may arrive early if "
+    "the broker is the only broker of its group, and the broker's wall clock was set (P-TMR-1).",
     source=SEND_BACK,
     mutants=("retry_level_off_by_one", "retry_keeps_the_count"),
 )
@@ -217,8 +219,8 @@ def again_from_here(history: History) -> Witnesses:
     "P-RTY-3",
     "After a broker has accepted a failed message for a retry, the message either becomes a dead letter or is delivered again on time. On "
     "time means within 2 s, once the retry is due and the consumer group has been stable (P-REB-2) for 30 s. So a fault in any broker "
-    "group can postpone the retry, but a fault at a consumer of another consumer group cannot. Exception: faults destroyed every copy of "
-    "the retry that the broker's answer promised (P-LOSS-1).",
+    "group can postpone the retry, but a fault at a consumer of another consumer group cannot. Exception: a retry may never arrive if "
+    "faults destroyed every copy of it that the broker's answer promised (P-LOSS-1).",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
@@ -254,9 +256,10 @@ def comes_again(history: History) -> Witnesses:
     "its message id (UNIQ_KEY) and a reference to the original. The consumer causes this with a final send-back, the request that returns "
     "a failed message to the broker. Each final send-back that the broker confirms stores exactly one dead letter, as safely as a send "
     "(P-LOSS-1). An unconfirmed final send-back stores at most one dead letter, and a stable consumer group (P-REB-2) creates a missing "
-    "dead letter within 60 s. Exception: after a send-back that is in doubt (it is unconfirmed, or the consumer or the master had a "
-    "recent fault), the consumer may handle its own copy once more, and the copy that the broker stored may still arrive. A duplicate of "
-    "an earlier try may also still arrive (P-DUP-3, P-DUP-4).",
+    "dead letter within 60 s. Exception: after a send-back (the request that returns a failed message) that is in doubt, the consumer may "
+    "handle its own copy of the message once more, and the copy that the broker stored may still arrive. A send-back is in doubt if it is "
+    "unconfirmed, or if the consumer or the master had a recent fault. Exception: a duplicate of an earlier try may still arrive after "
+    "the last try (P-DUP-3, P-DUP-4).",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

@@ -7,15 +7,17 @@ are down (ref:articles#name-servers).
 A route therefore lists exactly the brokers whose registrations have not expired. A name server does not store routes on disk. After a
 restart it learns the routes from the brokers, which register as soon as they have reconnected.
 
-Other sources: `RouteInfoManager` and `BrokerOuterAPI#registerBrokerAll` of Apache RocketMQ 5.4.0; ref:name-server#3 to #7.
+The clauses of this page are also based on `RouteInfoManager` and `BrokerOuterAPI#registerBrokerAll` in the source code of Apache RocketMQ
+5.4.0, and on the description of Apache RocketMQ in ref:name-server#3 to #7.
 
 **Not promised**:
 
-- That a client's route is current. Clients refresh routes every 30 s and after a failure.
-- That name servers agree at every moment.
-- That a name server knows a broker that cannot reach it.
-- That a broker which died without closing its connections leaves the routes before its timeout.
-- That a promoted slave has a topic that the old master created in its last moment, before any message was sent to that topic.
+- A client's route may be out of date. Clients refresh routes every 30 s and after a failure.
+- At a given moment, two name servers may have different routes.
+- A name server may not know a broker that cannot reach it.
+- If a broker dies without closing its connections, it may stay in the routes until its timeout at the name server has elapsed.
+- A slave that is promoted to master may lack a topic that the old master created in its last moment, before any message was sent to that
+  topic.
 """
 
 from __future__ import annotations
@@ -121,8 +123,8 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
 @clause(
     "P-RT-1",
     "A route lists only the addresses of brokers that are registered now, apart from the delays that P-RT-2 allows. A route lists no "
-    "address under two broker ids. Exception: a slave may be listed in place of a missing master. If a broker's connection ends at the "
-    "moment at which it registers, the name server may keep the earlier registration that the new one would have replaced.",
+    "address under two broker ids. Exception: a route may list a slave in place of a missing master. Exception: if a broker's connection "
+    "ends at the moment at which it registers, the name server may keep the earlier registration that the new one would have replaced.",
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )
@@ -138,8 +140,8 @@ def routes_name_the_registered(history: History) -> Witnesses:
 @clause(
     "P-RT-2",
     "A name server removes a broker from its routes within 5 s after the broker's connection ends. If a broker goes silent without "
-    "closing its connection, the name server removes it within the broker's timeout plus 5 s. Exception: the name server has kept an "
-    "earlier registration of that broker, as P-RT-1 allows.",
+    "closing its connection, the name server removes it within the broker's timeout plus 5 s. Exception: a broker may stay in the routes "
+    "for longer if the name server has kept an earlier registration of that broker, as P-RT-1 allows.",
     source=ALIVE,
     kind="eventually",
     mutants=("lost_links_stay", "nobody_expires"),
@@ -273,9 +275,9 @@ def every_name_server_is_told(history: History) -> Witnesses:
 
 @clause(
     "P-RT-6",
-    "Sends succeed while at least one of several name servers is running, even for a producer that starts while the others are down. This "
-    "requires that a master is running, that the application does not choose the queue, that no process is paused, and that no link or "
-    "disk has a fault.",
+    "A producer's sends end without an error while at least one of several name servers is running, even for a producer that starts while "
+    "the others are down. This requires that a master is running, that the application does not choose the queue, that no process is "
+    "paused, and that no link or disk has a fault.",
     source=SOME_DOWN,
     kind="eventually",
     mutants=("one_name_server_is_asked",),

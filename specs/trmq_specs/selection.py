@@ -10,14 +10,15 @@ So a producer returns to a failed broker when the only other broker is unreachab
 avoids only the broker that failed last, and `MQFaultStrategy` chooses any broker when no other is available or reachable. The history of a
 run does not show a failure to connect as an attempt, but it shows which brokers the producer knows to be bad.
 
-Other sources: these two classes of Apache RocketMQ 5.4.0; ref:client#3.
+The clauses of this page are also based on the classes `TopicPublishInfo` and `MQFaultStrategy` in the source code of Apache RocketMQ 5.4.0,
+and on the description of Apache's clients in ref:client#3.
 
 **Not promised**:
 
-- That the producer avoids a slow broker, unless the user has enabled that.
-- That a send to a machine that has just gone silent succeeds. The send may wait until its timeout.
-- That messages stay in order when the producer changes to another broker.
-- That every queue gets the same number of messages.
+- A producer may keep sending to a slow broker, unless the user has enabled the avoidance of slow brokers.
+- A send to a machine that has just gone silent may fail, and may first wait until its timeout.
+- Messages may get out of order when the producer changes to another broker.
+- The queues of a topic may get different numbers of messages.
 """
 
 from __future__ import annotations
@@ -140,8 +141,9 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
 @clause(
     "P-Q-1",
     "A producer uses the writable queues of a topic in turn. After a failed attempt, it sends the message to another broker, if there is "
-    "one that it does not know to be unreachable (or slow, if the avoidance of slow brokers is enabled). Exceptions: the application has "
-    "chosen the queue; or the producer is configured to retry in the same broker group (P-ONCE-3).",
+    "one that it does not know to be unreachable (or slow, if the avoidance of slow brokers is enabled). Exception: a producer need not "
+    "change the queue or the broker if the application has chosen the queue. Exception: a producer need not change the queue or the "
+    "broker if it is configured to retry in the same broker group (P-ONCE-3).",
     source=OTHERS,
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
@@ -154,8 +156,8 @@ def another_broker_after_a_failure(history: History) -> Witnesses:
 @clause(
     "P-Q-2",
     "If a producer knows that a broker is unreachable, it does not make the first attempt of a send there while another broker is good. "
-    "The same applies to a slow broker, if the avoidance of slow brokers is enabled. Exception: the send had to wait before its first "
-    "attempt.",
+    "The same applies to a slow broker, if the avoidance of slow brokers is enabled. Exception: a send that had to wait before its first "
+    "attempt may go to a broker that is known to be unreachable or slow.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("bad_ones_first",),
     modes=("masters",),
@@ -172,11 +174,12 @@ def bad_ones_wait(history: History) -> Witnesses:
 
 @clause(
     "P-Q-3",
-    "If one master is stopped or killed, and the master of another broker group is running, a send succeeds, provided that the "
-    "application does not choose the queue. Exception: during the send, any node is paused, or has a fault of a link or a disk. The "
-    "clause also does not apply while any master is silent, which means that its machine has failed, or that it has stopped within 35 s "
-    "after its return from such a failure. A master counts as silent until it starts again, and for at most 160 s. If a producer is "
-    "configured to retry in the same broker group (P-ONCE-3), its send may end with an unknown outcome.",
+    "If one master is stopped or killed, and the master of another broker group is running, the producer's send ends without an error, "
+    "provided that the application does not choose the queue. Exception: a send may fail if, during the send, any node is paused, or has "
+    "a fault of a link or a disk. Exception: a send may fail while any master is silent, which means that its machine has failed, or that "
+    "it has stopped within 35 s after its return from such a failure. A master counts as silent until it starts again, and for at most "
+    "160 s. Exception: if a producer is configured to retry in the same broker group (P-ONCE-3), its send may end with an unknown "
+    "outcome.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),
@@ -242,9 +245,11 @@ def a_send_has_its_tries(history: History) -> Witnesses:
     "P-Q-5",
     "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be slow. "
     "If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that this "
-    "send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. Exceptions: the "
-    "application has chosen the queue; the try is a repeat that waits for the next master of its broker group; the try is a retry with "
-    "retry_in_group; or the client's send window (its limit of sends in flight) for the chosen broker is full.",
+    "send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. Exception: the "
+    "producer's order of preference among brokers does not apply if the application has chosen the queue. Exception: the order of "
+    "preference does not apply to a repeated try that waits for the next master of its broker group, or to a retry with retry_in_group. "
+    "Exception: the order of preference does not apply if the client's send window (its limit of sends in flight) for the chosen broker "
+    "is full.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("a_timeout_is_forgotten",),
     upstream="avoids only the broker that failed last",

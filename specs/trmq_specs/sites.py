@@ -1,10 +1,11 @@
 """# Sites: a standby for the loss of a data centre
 
-The worst fault in the articles destroys one machine (ref:articles#deployment-modes). A broker group in Raft mode can also survive the loss
-of its *site*, which means its data centre. For that it has *standbys*: brokers that copy the commit log but do not vote. With a *switch*,
-an operator makes other brokers the voters. A *planned* switch needs a running master. A *forced* switch needs only the new voters, and
-begins a new *generation*. The generation is a number that is stored in the high part of each later epoch number. After a forced switch, a
-*resend* sends those messages again that only the old brokers had.
+Of the faults in the four articles about RocketMQ on which this specification is based, the worst destroys one machine
+(ref:articles#deployment-modes). A broker group in Raft mode can also survive the loss of its *site*, which means its data centre. For that
+it has *standbys*: brokers that copy the commit log but do not vote. With a *switch*, an operator makes other brokers the voters. A
+*planned* switch needs a running master. A *forced* switch needs only the new voters, and begins a new *generation*. The generation is a
+number that is stored in the high part of each later epoch number. After a forced switch, a *resend* sends those messages again that only
+the old brokers had.
 
 A broker group is *settled* when all its brokers run and have the same list of voters, the same generation and the same log, one broker is
 the master, and no switch is unfinished. Apart from forced switches, the clauses require that the group survives its faults. The page
@@ -12,15 +13,16 @@ the master, and no switch is unfinished. Apart from forced switches, the clauses
 
 **Not promised**:
 
-- That a site stops acknowledging sends while it is cut off from the other site together with its own clients. Only a resend brings these
-  messages back.
-- That the later of two forced switches wins, if its operator reached no server that knew of the earlier switch.
-- That the group has a master after a site is lost in the middle of a planned switch. The operator may then have to force a switch.
-- That a message survives if only destroyed data directories had it.
-- That a message from a resend keeps its order or its offset, or that it arrives only once.
-- That consumers get only a few messages again after a forced switch. Apache's broadcasting consumers get all stored messages again.
-- That a resend brings back changes of users, permissions, topics or settings.
-- That a proxy or a client avoids the former master before a name server has told it of the forced switch.
+- While a site and its own clients are cut off from the other site, the brokers of the cut-off site may go on acknowledging sends. After a
+  forced switch to the other site, only a resend brings these messages back.
+- If operators force two switches, the earlier switch may win, if the operator of the later switch reached no server that knew of the
+  earlier switch.
+- If a site is lost in the middle of a planned switch, the broker group may have no master. The operator may then have to force a switch.
+- A message may be lost if every data directory that had it is destroyed.
+- A message that a resend brings back after a forced switch may be out of order, may have another offset, and may arrive more than once.
+- After a forced switch, consumers may get many messages again. Apache's broadcasting consumers get all stored messages again.
+- A resend after a forced switch brings back messages. It is not promised to bring back changes of users, permissions, topics or settings.
+- After a forced switch, a proxy or a client may keep using the former master until a name server has told it of the switch.
 """
 
 from __future__ import annotations
@@ -166,7 +168,7 @@ def acks(history: History) -> list[tuple[SendAcknowledged, Period]]:
     "P-SITE-1",
     "A standby (a broker that copies the log but does not vote) does not count for the acknowledgement of a send, is not elected, and "
     "appears in no route. This lasts until an operator makes the standby a voter in a switch. While only standbys are slow, dead or cut "
-    f"off, a send succeeds within {QUICK_S:g} s.",
+    f"off, the master acknowledges a send within {QUICK_S:g} s.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream=NO_SITES,
     modes=VOTE,
@@ -193,8 +195,8 @@ def a_standby_only_copies(history: History) -> Witnesses:
     "In a planned switch (a change of the voters through a running master), each acknowledged message keeps its queue offset and its log "
     "offset. Once a master has confirmed the switch, the switch finishes without an operator, whichever brokers crash. At most "
     f"{SETTLES_S:g} s after the last fault, the group is settled: it has a master, and all brokers have the same log and the new list of "
-    "voters. Exceptions: a later switch replaces the list of voters; or an operator forces a switch before the group is settled, in which "
-    "case P-SITE-3 applies.",
+    "voters. Exception: the broker group need not end up with the list of voters of a planned switch if a later switch replaces that "
+    "list. Exception: if an operator forces a switch before the broker group is settled after a planned switch, P-SITE-3 applies instead.",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-9",
     upstream=NO_SITES,
     kind="eventually",
@@ -217,7 +219,9 @@ def a_planned_switch_finishes(history: History) -> Witnesses:
     "not keep its offsets is not older than that moment, and a resend brings it back when all old brokers have rejoined. If several "
     "switches are forced before the group is settled again, the earliest of their moments counts. A consumer group gets each message that "
     "the new master has, if the consumer group returns within fileReservedTime, and before retention has deleted the log beyond the point "
-    "of the switch. Exceptions: retention or a full disk has deleted the message; or the resend refuses the message and gives a reason.",
+    "of the switch. Exception: a message need not come back after a forced switch if retention or a full disk has deleted it. Exception: "
+    "a message need not come back after a forced switch if the resend (which sends again what only the old brokers had) refuses the "
+    "message and gives a reason.",
     source="ref:articles#consuming",
     upstream=NO_SITES,
     kind="eventually",

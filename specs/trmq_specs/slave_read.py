@@ -9,14 +9,17 @@ to the slave, and the slave redirects the consumer back when it has caught up. I
 itself, and returns to the master later. For this, the slave also has the master's metadata: topics, consumer groups, consumer offsets and
 the progress of delayed messages. The slave copies a snapshot of each, and then gets the changes through the commit log.
 
-Other sources: `PullMessageProcessor` and `SlaveSynchronize` of Apache RocketMQ 5.4.0; ref:ha#3.
+The clauses of this page are also based on the classes `PullMessageProcessor` and `SlaveSynchronize` in the source code of Apache RocketMQ
+5.4.0, and on the description of Apache RocketMQ in ref:ha#3.
 
 **Not promised**:
 
-- That a slave already has the messages that an ASYNC_MASTER has acknowledged.
-- That a slave has the offsets that consumers committed in the last second. So messages may arrive again after a switch to the slave.
-- That a slave corrects a consumer's offset if that offset is outside the slave's queue.
-- That a former master which returns as a slave hides the diverged end of its log from consumers before it has found the new master.
+- A slave may still lack messages that an ASYNC_MASTER has already acknowledged.
+- A slave may lack the offsets that consumers committed in the last second. So messages may arrive again after a consumer switches to the
+  slave.
+- If a consumer's offset is outside a slave's queue, the slave does not correct that offset.
+- If a former master returns as a slave, consumers may read the diverged end of its log (records that the new master lacks) until the former
+  master has found the new master.
 """
 
 from __future__ import annotations
@@ -194,8 +197,9 @@ def slaves_do_not_correct(history: History) -> Witnesses:
 @clause(
     "P-SLV-6",
     "If the master is dead, a consumer gets messages from the slave within one refresh of its route (clients refresh every 30 s). If the "
-    "slave has no new messages, its empty answer may take 15 s more. This requires that the slave is neither stopped nor paused in that "
-    "time. This requires also that the consumer has read from this broker group before, and has released no queue's lock there since.",
+    "slave has no new messages, its empty answer may take 15 s more. This requires that the slave is neither stopped nor paused during "
+    "the time that the consumer has to switch from the dead master to the slave. This requires also that the consumer has read from the "
+    "dead master's broker group before, and has released no queue's lock in that broker group since that read.",
     source=SWITCHED,
     kind="eventually",
     mutants=("slave_refuses_pulls",),

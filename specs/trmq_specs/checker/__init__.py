@@ -9,7 +9,7 @@ up. It reads a history once, and does not search for a possible order of concurr
 | H1 | No message is lost that the broker has promised to keep. | P-LOSS-1 |
 | H2 | A message is at the queue and offset that the answer to its send reported. | P-HIS-2 |
 | H3 | Every stored or delivered message was sent, and its send did not fail definitely. | P-HIS-3 |
-| H4 | A message is not stored more often than it was sent, and it is not sent again after a successful attempt. | P-DUP-1 |
+| H4 | A message is not stored more often than it was sent, and it is not sent again after its producer got a success code. | P-DUP-1 |
 | H5 | A message that was read at a queue offset stays at that offset. | P-HIS-5 |
 | H6 | The offsets of a queue have no gaps, and a consumer group skips no offset. | P-HIS-6 |
 | H7 | If message B is sent to a queue after the answer to message A, then B is stored and delivered after A. | P-HIS-7 |
@@ -19,10 +19,10 @@ up. It reads a history once, and does not search for a possible order of concurr
 
 Whether a message may be lost depends on the flush and replication mode, and on the faults (ref:articles#reliability). So H1, H2, H5 and H7
 use the rules of the page `loss`: they compare the copies that each SEND_OK promised with the faults that really happened. A test cannot
-override that result. The answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE count as successful sends, but do not
-promise that the message survives. If the answer to a send is lost, the producer's retry can store a second copy (ref:articles#sending). H4
-allows only this kind of duplicate. The other rules require at-least-once delivery, in order within a queue (ref:ha-semantics#P-LOG-3,
-#P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
+override that result. Like SEND_OK, the answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE count as success codes, but
+they do not promise that the message survives. If the answer to a send is lost, the producer's retry can store a second copy
+(ref:articles#sending). H4 allows only this kind of duplicate. The other rules require at-least-once delivery, in order within a queue
+(ref:ha-semantics#P-LOG-3, #P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
 
 In these rules, "in order" means in the order of the queue offsets, with one exception. A concurrent (not orderly) consumer that fails to
 process a message sends it back to the broker for a later retry. If no broker accepts this *send-back*, the consumer itself retries only
@@ -36,13 +36,13 @@ by position, so it also finds duplicates that arrive in the wrong order. The che
 
 **Not promised**:
 
-- Any order between the messages of different queues.
-- Whether a message that did not get SEND_OK is stored. It may be stored or not.
-- That a consumer group receives a message only once if there is a fault or a rebalance.
-- Anything about consumers that use a message filter.
-- That a queue offset stays unused after all promised copies of its message were lost. A new message may get that offset, and a consumer
-  group that had received the lost message may never receive the new one.
-- That records which were corrupted on disk are delivered.
+- trmq promises no order between the messages of different queues.
+- A message whose send did not get SEND_OK may or may not be stored.
+- If there is a fault or a rebalance, a consumer group may receive a message more than once.
+- The history checker's rules promise nothing about consumers that use a message filter.
+- After all promised copies of a message were lost, a new message may get the lost message's queue offset. A consumer group that had
+  received the lost message may never receive the new one.
+- A record that was corrupted on disk may never be delivered.
 """
 
 from __future__ import annotations
@@ -79,7 +79,8 @@ def rule(name: str) -> Check:
 clause(
     "P-HIS-2",
     "A message is in the queue and at the offset that its SEND_OK reported, and no answer to another message reported the same position. "
-    "Exception: later faults may have destroyed the master's copy of the message (P-LOSS-1).",
+    "Exception: the promise does not apply to a message if faults after its SEND_OK may have destroyed the master's copy of it "
+    "(P-LOSS-1).",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))
@@ -108,8 +109,8 @@ clause(
 clause(
     "P-HIS-7",
     "If message B is sent to a queue after the send of message A to that queue was answered, then B is stored and delivered after A. "
-    "Exception: a consumer may retry a message that it has failed to process, out of order. A queue offset may be used again if faults "
-    "may have destroyed the message at that offset.",
+    "Exception: a consumer may retry a message that it has failed to process, out of order. Exception: a queue offset may be used again "
+    "if faults may have destroyed the message at that offset.",
     source="ref:ha-semantics#P-ORD-1, #P-ORD-3, #P-RTY-2",
     mutants=("given_in_reverse",),
 )(rule("H7"))

@@ -7,15 +7,15 @@ with success and without a warning. Until then, a broker may check a request aga
 With `clusterAuthenticationEnabled`, a name server accepts a request that changes its data only from the user that the brokers sign with,
 and from the operator.
 
-Sources: ref:features#5.1, #5.2.
+The clauses of this page are based on the description of Apache RocketMQ's access control in ref:features#5.1, #5.2.
 
 **Not promised**:
 
-- That a signed request from one of Apache's clients is accepted only once. Its signature has no nonce (a value that is used only once), so
-  somebody who has copied the request can send it again.
-- That network traffic is secret, or that an answer really comes from the server. Both need TLS.
-- That a slave or a former master knows about a change of a user while it is cut off from the rest of its broker group.
-- That routes, the names of topics and the addresses of brokers are secret. A name server gives them to every client that asks.
+- A server may accept the same signed request from one of Apache's clients more than once. The request's signature has no nonce (a value
+  that is used only once), so somebody who has copied the request can send it again.
+- Access control does not keep network traffic secret, and does not prove that an answer really comes from the server. Both need TLS.
+- While a slave or a former master is cut off from the rest of its broker group, it may not know that a user has been changed.
+- Routes, the names of topics and the addresses of brokers are not secret. A name server gives them to every client that asks.
 """
 
 from __future__ import annotations

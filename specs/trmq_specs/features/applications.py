@@ -5,14 +5,16 @@ of that, an application receives a message again after it has failed to process 
 order. The checks on this page need only what producers and message handlers see. The tests run them with trmq's client, and with simulated
 clients that behave like Apache's clients Java 5, Java 4 and Go 2.1.2, while consumers join, leave and crash.
 
-Sources: ref:client#3, #6. Pop consumption has its own rules for retries and for order (ref:features#3).
+The clauses of this page are based on the description of Apache's clients in ref:client#3, #6. Pop consumption has its own rules for retries
+and for order, which are described in ref:features#3.
 
 **Not promised**:
 
-- Anything for a message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of every broker.
-- That a message handler receives a message only once.
-- That a sharding key keeps going to the same queue while a broker group is missing from the producer's route, or that two kinds of client
-  (for example Java and Go) choose the same queue for it.
+- trmq promises nothing for a message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of every
+  broker.
+- A message handler may receive a message more than once.
+- Messages with the same sharding key may go to another queue while a broker group is missing from the producer's route. Two kinds of client
+  (for example Java and Go) may also choose different queues for the same sharding key.
 """
 
 from __future__ import annotations
@@ -117,8 +119,9 @@ def outcomes(history: History, outcome: str) -> Counter[tuple[str, int]]:
 
 @clause(
     "P-APP-1",
-    "Each consumer group successfully processes each message whose send got SEND_OK, or the message becomes a dead letter of that group. "
-    "If the broker delivers a message for at most one retry, this happens within 300 s after the faults have ended.",
+    "Each consumer group processes each message whose send got SEND_OK (a handler of the group reports success for it), or the message "
+    "becomes a dead letter of that group. If the broker delivers a message for at most one retry, this happens within 300 s after the "
+    "faults have ended.",
     source="ref:refusals#4, #6",
     kind="eventually",
     mutants=("a_former_master_refuses_gos_send_back",),
@@ -170,8 +173,8 @@ def a_key_keeps_its_queue(history: History) -> Witnesses:
 
 @clause(
     "P-APP-4",
-    "An orderly consumer group with unlimited retries begins to process a message only after it has successfully processed all earlier "
-    "messages of that queue. The earlier messages are those that got SEND_OK before this message was sent.",
+    "An orderly consumer group with unlimited retries begins to process a message only after its handlers have reported success for all "
+    "earlier messages of that queue. The earlier messages are those that got SEND_OK before this message was sent.",
     source="ref:client#6",
     mutants=("a_member_starts_one_message_late",),
     modes=FEATURE_MODES,
@@ -190,8 +193,8 @@ def in_the_order_of_the_sends(history: History) -> Witnesses:
     "P-APP-5",
     "During the first 30 s in which a handler of an orderly consumer group processes a message, the group does not begin to process "
     "another message of the same queue. Exception: in a broker group without elections, a master loses its queue locks when it is "
-    "replaced or restarts; if that has happened since 30 s before the first handler began, a different consumer may begin another message "
-    "of the queue.",
+    "replaced or restarts. If that has happened since 30 s before a handler began to process a message, a different consumer may begin "
+    "another message of the same queue.",
     source="ref:client#6",
     mutants=("each_member_gets_the_lock",),
     upstream="the queue locks are lost also when masters are elected",

@@ -8,16 +8,18 @@ The broker first stores a delayed message outside its topic, and copies the mess
 it has got with these deliveries. After a crash, it may deliver the last messages again, but it skips none. In a broker group with several
 brokers, setting a machine's wall clock changes no delay.
 
-Other sources: `ScheduleMessageService`; ref:ha-semantics#P-DLY-1 to #P-DLY-3; ref:client#8.
+The clauses of this page are also based on the class `ScheduleMessageService` in Apache RocketMQ's source code, and on the description of
+Apache RocketMQ in ref:ha-semantics#P-DLY-1 to #P-DLY-3, and in ref:client#8.
 
 **Not promised**:
 
-- Delays other than those of the delay levels. The page `timer` covers messages with any other delay.
-- Any order between messages with different delay levels.
-- That a message which became due while its broker was down arrives as soon as the broker is back. The consumers must first find the broker
-  again.
-- That a delayed message arrives only once after a crash of the broker (P-DUP-R4).
-- That the delay is correct for a message that waits during a power loss, if most wall clocks of its broker group are wrong.
+- The clauses of this page promise only the delays of the delay levels. The page `timer` covers messages with any other delay.
+- trmq promises no order between messages with different delay levels.
+- If a message became due while its broker was down, it may not arrive as soon as the broker is back. The consumers must first find the
+  broker again.
+- After a crash of the broker, a delayed message may arrive more than once (P-DUP-R4).
+- If a delayed message waits during a power loss, and most wall clocks of its broker group are wrong, the message may arrive after a wrong
+  delay.
 """
 
 from __future__ import annotations
@@ -135,9 +137,10 @@ def arrivals(history: History) -> Iterator[tuple[MessageDelivered, DelayedMessag
 
 @clause(
     "P-DLY-1",
-    "No consumer receives a delayed message before its delay has passed, even if wall clocks jump. Exceptions: while the message waited, "
-    "a machine of its broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the exact conditions); or the broker "
-    "group has only one broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
+    "No consumer receives a delayed message before its delay has passed, even if wall clocks jump. Exception: a delayed message may "
+    "arrive early if, while it waited, a machine of its broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the "
+    "exact conditions). Exception: a delayed message may arrive early if its broker group has only one broker, and that broker's wall "
+    "clock was set (P-TMR-1 has the exact conditions).",
     source=SCHEDULE,
     mutants=("delay_too_early",),
     upstream="delivers the message at once after the clock was set back",

@@ -5,12 +5,13 @@ is true, false or unknown. A comparison is unknown if the property is missing, o
 number. For example, `price > 5` is unknown for a message without the property `price`. The consumer group receives exactly the messages for
 which its condition is true.
 
-Sources: ref:features#4; `ExpressionMessageFilter`, `SelectorParser.jj`.
+The clauses of this page are based on `ExpressionMessageFilter` and `SelectorParser.jj` in Apache RocketMQ's source code, and on the
+description of Apache RocketMQ in ref:features#4.
 
 **Not promised**:
 
-- Anything for a consumer group whose consumers use different filters.
-- That the broker applies the new filter to a message that waits for a retry, after the consumer group has changed its filter.
+- trmq promises nothing for a consumer group whose consumers use different filters.
+- After a consumer group has changed its filter, the broker may not apply the new filter to a message that already waits for a retry.
 """
 
 from __future__ import annotations

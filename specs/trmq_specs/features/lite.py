@@ -4,13 +4,16 @@ A lite topic is a small, ordered stream of messages inside a parent topic. A con
 lite topics of the parent topic. The consumer group has a position in each lite topic, and moves that position by acknowledging (*acking*)
 messages. While a delivered message has no ack, the consumer group receives no further messages from that lite topic.
 
-Sources: ref:features#lite; `PopLiteMessageProcessor`, `AckMessageProcessor#ackLite`.
+The clauses of this page are based on `PopLiteMessageProcessor` and `AckMessageProcessor#ackLite` in Apache RocketMQ's source code, and on
+the description of Apache RocketMQ in ref:features#lite.
 
 **Not promised**:
 
-- That a delivered message without an ack stays invisible (hidden from the consumer group) when its master restarts or is replaced.
-- That an ack survives if the broker has not confirmed it, or if it came before the ack of an earlier message of the same lite topic.
-- Anything about a lite topic that has expired, or in which a subscription has moved the consumer group to another position.
+- A delivered message that has no ack yet may become visible to the consumer group again when its master restarts or is replaced.
+- An ack may be lost if the broker has not confirmed it, or if it came before the ack of an earlier message of the same lite topic (a small,
+  ordered stream of messages inside a parent topic).
+- trmq promises nothing about a lite topic (a small, ordered stream of messages inside a parent topic) that has expired, or in which a
+  subscription has moved the consumer group to another position.
 """
 
 from __future__ import annotations

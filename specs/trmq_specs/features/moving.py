@@ -5,18 +5,20 @@ cluster drain` and then stops it. During a drain, producers stop sending to the 
 operator may interrupt and repeat these commands at any moment, and masters may fail while the commands run. Producers use a cached route
 for up to 30 s.
 
-Sources: ref:client#3, #5; ref:features#2.4.
+The clauses of this page are based on the description of Apache RocketMQ and its clients in ref:client#3, #5, and in ref:features#2.4.
 
 **Not promised**:
 
-- Anything for a producer that uses a cached route for longer than the commands wait for new routes to spread (35 s by default).
-- That a scheduled message can still be recalled (cancelled) after a drain has moved it to another broker group, or that it is delivered
-  only once after an interrupted drain.
-- That a topic's messages stay in order if the command changes the topic's queues without pausing the sends (`--ordered pause`).
-- That a broadcasting consumer receives the messages that were sent to a new queue while that consumer was stopped. If the broker group was
-  added without `trmq cluster add`, other stopped consumers may miss these messages too, if the topic's older broker groups run Apache's
-  brokers, are retired, or belong to another cluster.
-- That a drain moves messages that were already consumed. They stay in the drained broker group.
+- The clauses of this page promise nothing for a producer that uses a cached route for longer than `trmq cluster add` and `trmq cluster
+  drain` wait for new routes to spread (35 s by default).
+- After a drain has moved a scheduled message to another broker group, it may be impossible to recall (cancel) that message. After an
+  interrupted drain, a scheduled message may be delivered more than once.
+- A topic's messages may get out of order if adding or draining a broker group changes the topic's queues while the sends are not paused.
+  The option `--ordered pause` pauses the sends.
+- A broadcasting consumer may miss the messages that were sent to a new queue while that consumer was stopped. If the broker group was added
+  without `trmq cluster add`, other stopped consumers may miss these messages too, if the topic's older broker groups run Apache's brokers,
+  are retired, or belong to another cluster.
+- A drain does not move messages that were already consumed. They stay in the drained broker group.
 """
 
 from __future__ import annotations
@@ -138,7 +140,7 @@ class Debts:
     source=STARTS,
     modes=FEATURE_MODES,
     mutants=("add_gives_no_offsets",),
-    upstream="has no such command",
+    upstream="has no equivalent of `trmq cluster add` and `trmq cluster drain`",
 )
 def no_group_skips_a_new_queue(history: History) -> Witnesses:
     for event in history.events:
@@ -158,7 +160,7 @@ def no_group_skips_a_new_queue(history: History) -> Witnesses:
         *("drain_ignores_the_lag", "drain_ignores_open_transactions", "drain_recalls_without_a_copy"),
         *("drain_leaves_the_dead_letters", "a_moved_timer_is_early"),
     ),
-    upstream="has no such command",
+    upstream="has no equivalent of `trmq cluster add` and `trmq cluster drain`",
 )
 def nothing_stays_behind(history: History) -> Witnesses:
     debts = Debts(history)
@@ -196,7 +198,7 @@ def no_send_is_refused(history: History) -> Witnesses:
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("a_pause_waits_for_no_consumer",),
-    upstream="has no such command",
+    upstream="has no equivalent of `trmq cluster add` and `trmq cluster drain`",
 )
 def a_pause_keeps_the_order(history: History) -> Witnesses:
     handled: dict[str, int] = {}  # message → the index of the event that first finished it

@@ -11,20 +11,22 @@ orderly.
 The master of a broker group without elections confirms acks even while its disk is full, so that its consumers can continue. It writes
 these acks to the disk when there is free space again.
 
-Sources: ref:features#3; `PopMessageProcessor`, `AckMessageProcessor`.
+The clauses of this page are based on the classes `PopMessageProcessor` and `AckMessageProcessor` in Apache RocketMQ's source code, and on
+the description of Apache RocketMQ in ref:features#3.
 
 **Not promised**:
 
-- That a popped message stays invisible, or that its delivery attempts are counted, if the master fails and its record of the pop is lost.
-- That an ack survives if the broker has not confirmed it, or if a master without elections could not write it because its disk was full.
-- That an ack is final if a slave has confirmed it: the message may be delivered again. A slave also may not know of all acks and all
+- If the master fails and its record of a pop is lost, the popped message may become visible again early, and its delivery attempts may not
+  be counted.
+- An ack may be lost if the broker has not confirmed it, or if a master without elections could not write it because its disk was full.
+- If a slave has confirmed an ack, the ack is not final: the message may be delivered again. A slave also may not know of all acks and all
   delivery attempts.
-- That an ack is final if a gRPC simple consumer of an orderly consumer group sends it before the ack of an earlier message of the same
-  queue. As in Apache RocketMQ, the later ack takes effect only together with the earlier ack. If the broker delivers the earlier message
-  again, it also delivers the messages after it again.
-- That a message becomes a dead letter only once after a crash or a failover. The master avoids a second dead letter only if it finds the
-  first one with a short search in the key index.
-- Any order between the messages that a consumer group receives, if that group is not orderly.
+- An ack is not final if a gRPC simple consumer of an orderly consumer group sends it before the ack of an earlier message of the same
+  queue. As in Apache RocketMQ, the ack of the later message takes effect only together with the ack of the earlier message. If the broker
+  delivers the earlier message again, it also delivers the messages after it again.
+- After a crash or a failover, a message may become a dead letter more than once. The master avoids a second dead letter only if it finds
+  the first one with a short search in the key index.
+- A consumer group that is not orderly may receive messages in any order.
 """
 
 from __future__ import annotations
@@ -242,9 +244,10 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
 @clause(
     "P-POP-3",
     "After a master has confirmed the ack of a popped message, no master delivers that message again, not even a restarted or a new "
-    "master. A delivery that was already on its way may still arrive within half a second. Exception: the master of a broker group "
-    "without elections ran out of disk space or file descriptors before the ack, that master stopped after the ack, and the broker group "
-    "did not run for 30 s without a fault between the shortage and the stop.",
+    "master. A delivery that was already on its way may still arrive within half a second. Exception: a message may be delivered again "
+    "after its confirmed ack if all of these are true: the master of a broker group without elections ran out of disk space or file "
+    "descriptors before the ack, that master stopped after the ack, and the broker group did not run for 30 s without a fault between the "
+    "shortage and the stop.",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms an ack whose receipt handle is out of date, and delivers the message again",
@@ -303,8 +306,9 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 @clause(
     "P-POP-6",
     "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pops while that master is down. "
-    "A consumer group that is not orderly receives its messages from the slave within 10 s. Exception: the consumer group would have to "
-    "start at the slave's first message, and retention has deleted older messages that the master may still have.",
+    "A consumer group that is not orderly receives its messages from the slave within 10 s. Exception: the slave need not serve a "
+    "consumer group's pops if the group would have to start at the slave's first message, and retention has deleted older messages that "
+    "the master may still have.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),

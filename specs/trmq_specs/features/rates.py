@@ -4,15 +4,16 @@ An operator can limit how many messages per second a consumer group receives, or
 consumer group. Each broker group counts the messages separately. A consumer of a limited or paused consumer group waits for its messages,
 and gets no error. If a send exceeds a topic's limit, the broker refuses the send and does not store the message.
 
-Sources: Apache RocketMQ has neither these limits nor a pause. A consumer waits in the same way as in Apache's long polling: ref:client#4,
-ref:features#3.5.
+Apache RocketMQ has neither these rate limits nor a pause of a consumer group. A limited or paused consumer waits in the same way as in
+Apache's long polling, which is described in ref:client#4, and in ref:features#3.5.
 
 **Not promised**:
 
-- The rate at which the application's message handlers run. A consumer still processes the messages that it has already fetched.
-- That a consumer group stays within one common limit while some of its consumers read from the master, and others read from a slave because
-  they cannot reach the master.
-- That a slave knows the limits of the consumer groups before it has copied the list of consumer groups from its master.
+- A rate limit does not set the rate at which the application's message handlers run. A consumer still processes the messages that it has
+  already fetched.
+- A consumer group may exceed its rate limit while some of its consumers read from the master, and others read from a slave because they
+  cannot reach the master.
+- A slave may not know the rate limits of the consumer groups before it has copied the list of consumer groups from its master.
 """
 
 from __future__ import annotations
@@ -119,13 +120,13 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A consumer group with a rate limit receives at most 110% of that rate from one broker group. This holds for pull and pop "
-    "consumption, and also after a restart or a failover. Exception: the consumer group may receive one burst on top of the rate, with as "
-    "many messages as the limit allows in 2 s, and one more such burst each time a broker of that broker group restarts or becomes the "
-    "master. A part of the rate that the consumer group did not use may be used later, but only during a fault, for 45 s after a fault, "
-    "and for 45 s after a broker of that broker group restarts or becomes the master.",
+    "consumption, and also after a restart or a failover. Exception: a consumer group may receive one burst on top of its rate limit, "
+    "with as many messages as the limit allows in 2 s. It may receive one more burst of this size each time a broker of the broker group "
+    "restarts or becomes the master. Exception: a consumer group may later use a part of its rate that it did not use before, but only "
+    "during a fault, for 45 s after a fault, and for 45 s after a broker of the broker group restarts or becomes the master.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
-    upstream="has no such rate limits",
+    upstream="has no rate limits for a topic or a consumer group",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -155,11 +156,12 @@ def nothing_while_paused(history: History) -> Witnesses:
     "P-RATE-3",
     "A broker group accepts no send to a topic with a rate limit while the topic's sends at that broker group exceed 110% of that rate. "
     "Each message of a batch counts. The exceptions of P-RATE-1 for bursts and for an unused part of the rate apply here too. Exception: "
-    "after a batch with more messages than the limit allows in one second, the broker still accepts single messages at half the rate "
-    "until enough time has passed to make up for the batch; these single messages count against the limit too, and so extend that time.",
+    "after a batch with more messages than the topic's rate limit allows in one second, the broker still accepts single messages at half "
+    "the rate until enough time has passed to make up for the batch. These single messages count against the limit too, and so extend "
+    "that time.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
-    upstream="has no such rate limits",
+    upstream="has no rate limits for a topic or a consumer group",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -184,7 +186,7 @@ def sends_within_the_rate(history: History) -> Witnesses:
     source=SOURCE,
     kind="eventually",
     mutants=("a_turn_waits_for_the_deadline",),
-    upstream="has no such rate limits",
+    upstream="has no rate limits for a topic or a consumer group",
     modes=FEATURE_MODES,
     visible="client",
 )

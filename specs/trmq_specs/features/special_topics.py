@@ -5,13 +5,17 @@ queue of a *static topic* can move from one broker group to another (a *remappin
 groups store. A *batch topic* stores several messages in one record. A consumer must not notice either difference. It receives each message
 at the offset that the broker reported to the producer, and its committed offset stays valid wherever in the queue it points.
 
-Sources: ref:features#6; `TopicQueueMappingManager`, `MQAdminUtils#remappingStaticTopic`, `BatchConsumeQueue`.
+The clauses of this page are based on `TopicQueueMappingManager`, `MQAdminUtils#remappingStaticTopic` and `BatchConsumeQueue` in Apache
+RocketMQ's source code, and on the description of Apache RocketMQ in ref:features#6.
 
 **Not promised**:
 
-- That the producer learns the queue offset of a message that it sends during a remapping. The answer may contain the offset -1.
-- That consumers receive each message only once around the time of a fault or a remapping.
-- Anything after an operator has promoted a slave to master, if that slave had not copied a finished step of a remapping.
+- A producer may not learn the queue offset of a message that it sends during a remapping (the move of a static topic's queue to another
+  broker group). The answer may contain the offset -1.
+- Consumers may receive a message more than once around the time of a fault, or of a remapping (the move of a static topic's queue to
+  another broker group).
+- The clauses of this page promise nothing after an operator has promoted a slave to master, if that slave had not copied a finished step of
+  a remapping (the move of a static topic's queue to another broker group).
 """
 
 from __future__ import annotations
@@ -95,8 +99,8 @@ def every_message(history: History) -> Witnesses:
 @clause(
     "P-SPT-2",
     "If a consumer group receives a message of a static topic or a batch topic, it receives the message in the queue and at the offset "
-    "that the broker reported in its answer to the send. Exception: the answer to the send contained no offset, as can happen while a "
-    "static topic's queue moves to another broker group (a remapping).",
+    "that the broker reported in its answer to the send. Exception: the promise does not apply if the answer to the send contained no "
+    "offset, as can happen while a static topic's queue moves to another broker group (a remapping).",
     source=SPECIAL,
     mutants=("a_send_names_the_physical_offset",),
     modes=FEATURE_MODES,

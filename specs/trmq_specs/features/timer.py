@@ -9,13 +9,14 @@ of its own, and the next master continues that clock. In a broker group with sev
 delay. But if the group has only one broker, that broker cannot tell a wall clock that was set forward from a pause of its machine, and
 counts the jump as time that has passed.
 
-Sources: ref:features#2.1 to #2.4.
+The clauses of this page are based on the description of Apache RocketMQ's scheduled messages in ref:features#2.1 to #2.4.
 
 **Not promised**:
 
-- That the delivery time is correct for a message that waits during a power loss, if most wall clocks of its broker group are wrong.
-- That a successful answer to a recall means that the recalled message existed.
-- Any order between scheduled messages and other messages.
+- If a scheduled message waits during a power loss, and most wall clocks of its broker group are wrong, the message may be delivered at a
+  wrong time.
+- The broker may answer a recall (the cancellation of a scheduled message) with success even if the recalled message never existed.
+- trmq promises no order between scheduled messages and other messages.
 """
 
 from __future__ import annotations
@@ -140,10 +141,11 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 
 @clause(
     "P-TMR-1",
-    "No consumer receives a scheduled message before its delivery time. Exceptions: while the message waited, the master changed or "
-    "restarted and a machine of the broker group rebooted, and in addition most wall clocks of that group were wrong, either in the 35 s "
-    "up to the send, or after that reboot and before the group had run for 125 s without a fault; or the broker group has only one "
-    "broker, and that broker's wall clock was set while the message waited, or in the 35 s before the send.",
+    "No consumer receives a scheduled message before its delivery time. Exception: a scheduled message may arrive early if two things are "
+    "true. First, while the message waited, the master changed or restarted and a machine of the broker group rebooted. Second, most wall "
+    "clocks of that group were wrong, either in the 35 s up to the send, or after that reboot and before the group had run for 125 s "
+    "without a fault. Exception: a scheduled message may arrive early if its broker group has only one broker, and that broker's wall "
+    "clock was set while the message waited, or in the 35 s before the send.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
@@ -161,7 +163,8 @@ def never_early(history: History) -> Witnesses:
 @clause(
     "P-TMR-2",
     "If there are no faults, a waiting consumer receives a scheduled message within half a second after its delivery time. Exception: the "
-    "delivery may take one second more if the message was sent within 95 s after most wall clocks of a broker group were wrong.",
+    "delivery of a scheduled message may take one second more if the message was sent within 95 s after most wall clocks of a broker "
+    "group were wrong.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,
@@ -195,9 +198,9 @@ def none_is_lost(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-4",
-    "If the broker has acknowledged the recall (cancellation) of a scheduled message, no consumer receives that message. Exception: "
-    "between the send and the recall, a machine of the broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the "
-    "exact conditions).",
+    "If the broker has acknowledged the recall (cancellation) of a scheduled message, no consumer receives that message. Exception: a "
+    "recalled message may still be delivered if, between the send and the recall, a machine of the broker group rebooted, and the group's "
+    "wall clocks were wrong (P-TMR-1 has the exact conditions).",
     source=RECALL,
     modes=FEATURE_MODES,
     mutants=("recall_is_not_rolled",),

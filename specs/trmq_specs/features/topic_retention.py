@@ -6,16 +6,17 @@ removed (`reserve.until.read`). Under such a rule, the broker keeps files that w
 retention time is over. A *purge* hides all messages that a topic has at that moment. Neither a rule nor a purge changes the offset of any
 other message.
 
-Sources: ref:features#6; `TopicAttributes`. Apache's broker applies `reserve.time` only in its tiered store, and cannot purge a topic.
+The clauses of this page are based on the class `TopicAttributes` in Apache RocketMQ's source code, and on the description of Apache
+RocketMQ in ref:features#6. Apache's broker applies `reserve.time` only in its tiered store, and cannot purge a topic.
 
 **Not promised**:
 
-- That a message is kept when the master's disk is too full.
-- That an expired message is hidden at an exact time. The master looks for expired messages at intervals of five minutes to an hour, and
-  when the topic's rule changes.
-- That a slave hides messages before it has learned that its master hides them. The same applies to an old master that does not know that it
-  has been replaced.
-- Whether a purge has hidden any messages, if the broker did not answer the purge with success. It may have hidden them or not.
+- When the master's disk is too full, a message may be deleted in spite of its topic's retention rule.
+- trmq does not promise to hide an expired message at an exact time. The master looks for expired messages at intervals of five minutes to
+  an hour, and when the topic's rule changes.
+- A slave may still serve expired or purged messages until it has learned that its master hides them. An old master that does not know that
+  it has been replaced may still serve them too.
+- If the broker did not answer the purge of a topic with success, the purge may or may not have hidden messages.
 """
 
 from __future__ import annotations
@@ -164,12 +165,12 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
 @clause(
     "P-KEEP-1",
     "As long as the disk has free space, a message stays readable until the consumer groups in its topic's reserve.until.read have read "
-    "it, unless the topic is purged. Exception: after a fault, a broker may leave the message out of its answers until the broker group "
-    "has settled (it is complete again, and has had no fault for the topic's retention time); even then, the first offset of the queue is "
-    "not beyond the message.",
+    "it, unless the topic is purged. Exception: after a fault, a broker may leave a message out of its answers until the broker group has "
+    "settled (it is complete again, and has had no fault for the topic's retention time). Even then, the first offset of the queue is not "
+    "beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
-    upstream="has no such topic attribute",
+    upstream="has no topic attribute reserve.until.read",
     modes=FEATURE_MODES,
     visible="client",
 )
@@ -183,8 +184,8 @@ def unread_is_kept(history: History) -> Witnesses:
 @clause(
     "P-KEEP-2",
     "As long as the disk has free space, a message stays readable for its topic's retention time, unless the message's send began before "
-    "a purge of that topic ended. Exception: after a fault, a broker may leave the message out of its answers until the broker group has "
-    "settled (it is complete again, and has had no fault for the topic's retention time); even then, the first offset of the queue is not "
+    "a purge of that topic ended. Exception: after a fault, a broker may leave a message out of its answers until the broker group has "
+    "settled (it is complete again, and has had no fault for the topic's retention time). Even then, the first offset of the queue is not "
     "beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
@@ -220,8 +221,8 @@ def purged_is_gone(history: History) -> Witnesses:
     "P-KEEP-4",
     "If a message has expired (the broker has hidden it because its topic's retention time was over) while no broker of its broker group "
     "was missing, the message is never delivered again. This also holds for a slave, and after a failover. Exception: if the master had "
-    "deleted the message's commit log file before the topic got its first retention rule, a slave may still return the message until it "
-    "deletes its own copy of that file.",
+    "deleted an expired message's commit log file before the topic got its first retention rule, a slave may still return the message "
+    "until it deletes its own copy of that file.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_an_expiry",),
     upstream="has a retention time for one topic only with the tiered store",

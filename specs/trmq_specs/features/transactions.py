@@ -8,20 +8,22 @@ outcome, or has reached its maximum number of checks.
 A transaction ends only once, even if the producer's commit or the answer to a check is repeated or lost, and even if the end of the
 broker's commit log is lost.
 
-Other sources: `EndTransactionProcessor`, `TransactionalMessageServiceImpl`.
+The clauses of this page are also based on the classes `EndTransactionProcessor` and `TransactionalMessageServiceImpl` in Apache RocketMQ's
+source code.
 
 **Not promised**:
 
-- That a half message is stored only once. If the producer retries its send, the broker may store two half messages and commit both, unless
-  the broker's duplicate window (its list of recent message ids) is turned on.
-- That a consumer receives the committed message only once, or that a committed message with a delay is stored only once after a crash
-  (P-DUP-R4).
-- Anything for a half message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of every broker.
-- That the message of a transaction is delivered if its producers gave no outcome in transactionCheckMax checks, or were disconnected for
-  fileReservedTime.
-- Any order between transactions, other than the order in which the broker commits them.
-- That a committed message reaches its topic at most once (P-TXN-3), if the broker has no key index and a crash has separated the committed
-  message from its op record. The op record marks the half message as finished.
+- A half message may be stored more than once. If the producer retries its send, the broker may store two half messages and commit both,
+  unless the broker's duplicate window (its list of recent message ids) is turned on.
+- A consumer may receive the message of a committed transaction more than once. After a crash, a committed message with a delay may also be
+  stored more than once (P-DUP-R4).
+- trmq promises nothing for a half message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of
+  every broker.
+- The message of a transaction may never be delivered if its producers gave no outcome in transactionCheckMax checks, or were disconnected
+  for fileReservedTime.
+- trmq promises no order between transactions, other than the order in which the broker commits them.
+- A committed message may reach its topic more than once, in spite of P-TXN-3, if the broker has no key index and a crash has separated the
+  committed message from its op record. The op record marks the half message as finished.
 """
 
 from __future__ import annotations
@@ -263,9 +265,10 @@ def once(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-4",
-    "If the half message of a transaction has a delay, that delay begins no earlier than the commit. Exceptions: while the message "
-    "waited, a machine of its broker group rebooted, and the group's wall clocks were wrong (P-TMR-1 has the exact conditions); or the "
-    "broker group has only one broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
+    "If the half message of a transaction has a delay, that delay begins no earlier than the commit. Exception: a transaction's delayed "
+    "message may arrive early if, while it waited, a machine of its broker group rebooted, and the group's wall clocks were wrong "
+    "(P-TMR-1 has the exact conditions). Exception: a transaction's delayed message may arrive early if its broker group has only one "
+    "broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
     source=SOURCE,
     mutants=("a_commit_drops_the_delay",),
     upstream="loses a half message that has a delay (ref:features#T2)",
@@ -286,8 +289,8 @@ def delayed_from_the_commit(history: History) -> Witnesses:
     "If there is no fault, the broker first checks an open transaction (asks a producer for the outcome) after transactionTimeOut, or "
     "after the waiting time that is set in the message. Further checks follow every transactionCheckInterval, until a producer has "
     "reported the outcome. No check comes early. A check comes at most one second late; the first check may come up to transactionTimeOut "
-    "later than that. Exception: when the producers connect or the broker restarts, the wait for the next check may begin again, and may "
-    "then last at least one transactionCheckInterval.",
+    "later than that. Exception: when the producers connect or the broker restarts, the wait for the next check of an open transaction "
+    "may begin again, and may then last at least one transactionCheckInterval.",
     source=SOURCE,
     mutants=("the_first_check_does_not_wait",),
     upstream="not compared",
@@ -341,7 +344,7 @@ def discarded_only_after_its_checks(history: History) -> Witnesses:
     "committed, rolled back or discarded.",
     source=SOURCE,
     mutants=("ended_transactions_are_counted",),
-    upstream="reports no such number",
+    upstream="does not report the number of open transactions",
     modes=("single",),
     visible="client",
 )

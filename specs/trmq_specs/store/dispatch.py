@@ -8,13 +8,16 @@ A consume queue is the index of one queue: entry *i* points to the record with q
 consume queues by reading the commit log in order. This step is called *dispatch*. It goes only up to the *confirm offset*, the position in
 the commit log up to which consumers may read. If the consume queues are deleted, the broker can rebuild them.
 
-Other sources: `ReputMessageService` and `ConsumeQueue` of Apache RocketMQ; ref:ha-semantics#C2.
+The clauses of this page are also based on the classes `ReputMessageService` and `ConsumeQueue` in Apache RocketMQ's source code, and on the
+description of Apache RocketMQ in ref:ha-semantics#C2.
 
 **Not promised**:
 
-- That a consume queue is flushed to the disk before the commit log. The broker can always rebuild a consume queue from the commit log.
-- That the records of one queue are close together in the commit log.
-- That consumers can read a message at the moment when the broker acknowledges its send. They can read it within a second (P-CQ-4).
+- The broker does not have to flush a consume queue to the disk before it flushes the commit log. The broker can always rebuild a consume
+  queue from the commit log.
+- The records of one queue may lie far apart in the commit log.
+- At the moment when the broker acknowledges a send, consumers may not yet be able to read the message. They can read it within a second
+  (P-CQ-4).
 """
 
 from __future__ import annotations

@@ -9,16 +9,17 @@ the message is in the operating system's page cache. The page cache survives a k
 what is durable, the checks on this page observe the disk, including the names of the files. They do not trust what the broker reports as
 flushed.
 
-The cited articles do not say what happens if an fsync stalls or fails, or how long the asynchronous flush may be delayed. The sources for
-these cases are `GroupCommitService` and `FlushRealTimeService` of Apache RocketMQ, and ref:ha-semantics#C3.
+The cited articles do not say what happens if an fsync stalls or fails, or how long the asynchronous flush may be delayed. The rules for
+these cases are based on the classes `GroupCommitService` and `FlushRealTimeService` in Apache RocketMQ's source code, and on the
+description of Apache RocketMQ in ref:ha-semantics#C3.
 
 **Not promised**:
 
-- That the newest messages survive a power loss under ASYNC_FLUSH (P-FLUSH-5). The commit log may lose its end; the part before that
+- Under ASYNC_FLUSH, a power loss may destroy the newest messages (P-FLUSH-5). The commit log may lose its end; the part before that
   remains.
-- That the answer FLUSH_DISK_TIMEOUT means "not stored". The broker may have stored the message.
-- That flushed data survives if its disk is lost.
-- Any particular speed of SYNC_FLUSH or ASYNC_FLUSH.
+- The answer FLUSH_DISK_TIMEOUT does not mean "not stored". The broker may have stored the message.
+- If a disk is lost, even the data that was flushed to that disk may be lost.
+- trmq does not promise any particular speed of SYNC_FLUSH or ASYNC_FLUSH.
 """
 
 from __future__ import annotations

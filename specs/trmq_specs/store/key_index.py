@@ -8,14 +8,16 @@ real key with the requested key. Like the consume queues, the key index is built
 the broker indexes the missing records again. There is no index for times. With a correct clock, the store times in a queue never decrease
 from one message to the next, so the broker finds the offset with a binary search.
 
-Other sources: `IndexService`, `IndexFile`, `ConsumeQueue#getOffsetInQueueByTime`; ref:store#2.4, #3.
+The clauses of this page are also based on `IndexService`, `IndexFile` and `ConsumeQueue#getOffsetInQueueByTime` in Apache RocketMQ's source
+code, and on the description of Apache RocketMQ in ref:store#2.4, #3.
 
 **Not promised**:
 
-- That a query finds a message before consumers can read it, or after retention has deleted it.
-- Any order by time among messages with the same store time. (The messages that are latest in the commit log are returned first.)
-- That one query returns more than 64 messages.
-- That the broker finds the right queue offset for a time, after the wall clock was set back by more than a minute.
+- A query may miss a message that consumers cannot read yet, or that retention has deleted.
+- A query does not order messages by time if they have the same store time. Among these messages, those that are latest in the commit log
+  are returned first.
+- One query returns at most 64 messages, even if more messages match.
+- After the wall clock was set back by more than a minute, the broker may find a wrong queue offset for a time.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A broker stores messages on disk and answers queries for them (ref:articles#components). The master and the slave each have a commit log
 that consists of data files (ref:articles#pairing), and the master stores a message at once (ref:articles#master-slave). The cited articles
-do not describe the format of the commit log. The sources for the format are `CommitLog` and `MessageDecoder` of Apache RocketMQ, and
-ref:ha-semantics#C1.
+do not describe the format of the commit log. The format is taken from the classes `CommitLog` and `MessageDecoder` in Apache RocketMQ's
+source code, and from the description of Apache RocketMQ in ref:ha-semantics#C1.
 
 A broker appends all messages to one commit log, which is divided into *segments*: files of equal size. Each message is one *record* of the
 commit log. A record contains its size, its log offset (its position in the commit log, which Apache calls the physical offset), its queue
@@ -12,10 +12,11 @@ append a message.
 
 **Not promised**:
 
-- That each record has a later store time than the record before it. Two records may have the same store time.
-- Whether a message is in the commit log if its producer does not know the result of the send. The message may be there or not.
-- That a batch is complete after a crash, if the broker had not yet answered its send. Only the first messages of the batch may remain.
-- That a message which the broker refused for lack of disk space stays out of the commit log, if the power fails before the next flush.
+- A record's store time is not always later than the store time of the record before it. Two records may have the same store time.
+- If a producer does not know the result of its send, the message may or may not be in the commit log.
+- If the broker crashes before it has answered the send of a batch, the batch may be incomplete afterwards. Only the first messages of the
+  batch may remain.
+- A message that the broker refused for lack of disk space may still appear in the commit log, if the power fails before the next flush.
 """
 
 from __future__ import annotations
@@ -158,7 +159,7 @@ def queue_offsets_are_dense(history: History) -> Witnesses:
 @clause(
     "P-LOG-5",
     "If the broker refuses to store a message, that message uses up no queue offset and leaves nothing in the commit log. Exception: if "
-    "the power fails before the next flush, the refused message may be in the commit log afterwards.",
+    "the power fails before the next flush, a message that the broker has refused may be in the commit log afterwards.",
     source=COMMITLOG + "#asyncPutMessage",
     mutants=("refused_put_keeps_offset", "no_wipe_after_refusal"),
     faults=("disk-full",),

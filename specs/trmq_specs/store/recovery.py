@@ -9,14 +9,15 @@ broker keeps all records. After a kill of its process, it keeps all acknowledged
 truncated never return. All records that the broker keeps and serves after recovery are durable, in any flush mode. The page `loss` covers
 the loss of a machine or a disk.
 
-Other sources: `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDirtyFiles` of Apache RocketMQ; ref:ha-semantics#C3.
+The clauses of this page are also based on the methods `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDirtyFiles` in Apache
+RocketMQ's source code, and on the description of Apache RocketMQ in ref:ha-semantics#C3.
 
 **Not promised**:
 
-- That the end of the commit log, which is not yet flushed, survives a power loss under ASYNC_FLUSH.
-- That the queue offset of a lost message stays unused. A new message may get that offset.
-- How long a startup takes.
-- That a single broker, which has no other broker to copy from, starts without an operator's help if a record is damaged that was proven
+- Under ASYNC_FLUSH, a power loss may destroy the end of the commit log, which is not yet flushed.
+- If a message is lost, a new message may get the lost message's queue offset.
+- trmq does not promise how long a broker's startup takes.
+- A single broker, which has no other broker to copy from, may need an operator's help to start if a record is damaged that was proven
   durable. A record is *proven durable* if the broker had flushed it and had noted that fact. The page `damage` says what is promised for a
   broker group with several brokers.
 """
@@ -177,8 +178,9 @@ def clean_close_keeps_all(history: History) -> Witnesses:
 
 @clause(
     "P-REC-2",
-    "After the broker process is killed and restarted, no acknowledged record is missing, in any flush mode. Exceptions: retention has "
-    "deleted the record; or the record itself or an earlier record is damaged on disk (P-REC-4).",
+    "After the broker process is killed and restarted, no acknowledged record is missing, in any flush mode. Exception: an acknowledged "
+    "record may be missing after a restart if retention has deleted it. Exception: an acknowledged record may be missing after a restart "
+    "if the record itself or an earlier record is damaged on disk (P-REC-4).",
     source=f"{NONE_LOST}; {RECOVER}",
     mutants=("recovery_cuts_too_much",),
     faults=("kill",),
@@ -281,8 +283,9 @@ def no_resurrection(history: History) -> Witnesses:
 @clause(
     "P-REC-6",
     "Recovery at startup is idempotent: if the broker repeats it, the result is the same commit log and the same queues. This also holds "
-    "if the broker crashes during the recovery. Exceptions: between the two recoveries, a message was stored, a record was damaged, or "
-    "retention deleted data; or the broker process was killed, and the power failed before the recovery from that kill had finished.",
+    "if the broker crashes during the recovery. Exception: two recoveries may have different results if, between them, a message was "
+    "stored, a record was damaged, or retention deleted data. Exception: two recoveries may have different results if the broker process "
+    "was killed, and the power failed before the recovery from that kill had finished.",
     source=RECOVER,
     mutants=("recovery_cuts_too_much",),
     faults=STOPS,
@@ -368,7 +371,7 @@ def config_survives(history: History) -> Witnesses:
     "P-REC-10",
     "A truncation of the commit log at an offset removes exactly the records from that offset on. The removed records do not return after "
     "any kind of stop. If a truncation fails or is interrupted, only the end of the commit log may be missing, and all records below that "
-    "offset remain. Exception: records below that offset may be missing if retention has deleted them.",
+    "offset remain. Exception: records below the offset of a truncation may be missing if retention has deleted them.",
     source="ref:design#D7; org.apache.rocketmq.store.DefaultMessageStore#truncateDirtyFiles",
     mutants=("truncation_is_not_synced",),
     upstream="broken: the truncated records are back after a power loss",
@@ -399,8 +402,8 @@ def truncation_removes_the_tail(history: History) -> Witnesses:
 
 @clause(
     "P-REC-11",
-    "A broker's message store starts again after any kind of stop. Exceptions: a record was damaged on disk (P-REC-4); or another process "
-    "is using the data directory (P-REC-8).",
+    "A broker's message store starts again after any kind of stop. Exception: the message store may fail to start if a record was damaged "
+    "on disk (P-REC-4). Exception: the message store may fail to start if another process is using the data directory (P-REC-8).",
     source=NONE_LOST,
     mutants=("truncation_keeps_the_marks",),
     faults=STOPS,
@@ -423,8 +426,8 @@ def a_store_starts_again(history: History) -> Witnesses:
 
 @clause(
     "P-REC-12",
-    "While the disk works and is fast enough for the load, the message store accepts each valid message, and its truncations and its "
-    "shutdown succeed. The message store stops by itself only after a disk operation has failed.",
+    "While the disk works and is fast enough for the load, the message store accepts each valid message, and completes its truncations "
+    "and its shutdown without an error. The message store stops by itself only after a disk operation has failed.",
     source="ref:design#D5",
     mutants=("a_burst_reaches_the_write_limit",),
     upstream="not compared",
@@ -454,9 +457,10 @@ def crashes_are_known(history: History) -> Witnesses:
     "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount, and "
     "at the latest after a set interval. So after a crash, the broker reads less than that amount of the commit log again at startup, and "
     "nothing if it had been idle for that interval. After such an idle interval, the checkpoint file in Apache's format contains the "
-    "store time of the last record. Exceptions: after a truncation of the commit log, the first write-back may wait for the interval, "
-    "even if the log has grown by the set amount; or after a slow write-back, the broker may postpone the next write-back by up to 30 s, "
-    "in proportion to the duration of the slow one (with the default interval, this begins when a write-back takes 25 ms).",
+    "store time of the last record. Exception: after a truncation of the commit log, the first write-back of the indexes may wait for the "
+    "set interval, even if the log has grown by the set amount. Exception: after a slow write-back of the indexes, the broker may "
+    "postpone the next write-back by up to 30 s, in proportion to the duration of the slow one. With the default interval, this begins "
+    "when a write-back takes 25 ms.",
     source="ref:store#5",
     kind="eventually",
     mutants=("the_write_back_ignores_the_amount",),

@@ -18,19 +18,22 @@ wall clock. Unless the disk is too full, the broker keeps data that a slave is a
 delayed message until it is delivered.
 
 This specification is based on four articles about RocketMQ. The articles do not cover retention; their promises for a message end when
-retention deletes it. The sources for this page are `CleanCommitLogService` and `CleanConsumeQueueService` of Apache RocketMQ, and
-ref:store#8: "It never deletes the last segment, and it stops at the first segment that has not expired."
+retention deletes it. This page is based on the classes `CleanCommitLogService` and `CleanConsumeQueueService` in Apache RocketMQ's source
+code, and on the description of Apache RocketMQ in ref:store#8: "It never deletes the last segment, and it stops at the first segment that
+has not expired."
 
 **Not promised**:
 
-- That an expired message is deleted at a certain time. The broker deletes the message's segment only in the hour `deleteWhen`, after the
-  segment's other messages have expired, and when a newer segment exists. Any downtime of the broker delays the deletion further.
-- That a message is kept for the whole retention time if the master's disk is too full.
-- That a waiting scheduled message is kept, if its master refuses sends because of a full disk, and for one minute cannot copy the message
-  out of an old segment.
-- That a slave keeps its oldest segment, if for one minute it has had no master and not enough free disk space to take part in an election.
-- Whether an expired message can still be read. It may be readable or not.
-- That disk usage stays below the configured limits.
+- trmq does not promise to delete an expired message at a certain time. The broker deletes the message's segment (its file of the commit
+  log) only in the hour `deleteWhen`, after the segment's other messages have expired, and when a newer segment exists. Any downtime of the
+  broker delays the deletion further.
+- If the master's disk is too full, a message may be deleted before its retention time is over.
+- A scheduled message that is not yet due may be deleted if its master refuses sends because of a full disk, and for one minute cannot copy
+  the message out of an old segment (a file of the commit log).
+- A slave may delete its oldest segment (file of the commit log) if, for one minute, it has had no master and not enough free disk space to
+  take part in an election.
+- An expired message may or may not still be readable.
+- Disk usage may rise above the configured limits.
 """
 
 from __future__ import annotations
