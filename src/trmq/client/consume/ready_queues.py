@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import cached_property
 from itertools import chain, islice
 
 import trio
@@ -34,6 +35,11 @@ class ReadyQueues:
         self._yield_at = 0.0
         self._turn = trio.Lock()
 
+    @cached_property
+    def _now(self) -> Callable[[], float]:
+        """Trio's clock. Each message reads it twice, and this is faster than `trio.current_time`."""
+        return trio.lowlevel.current_clock().current_time
+
     def stop(self) -> None:
         self.stopped = True
         self.readers.unpark_all()
@@ -44,10 +50,10 @@ class ReadyQueues:
         Tasks leave the checkpoint one at a time. Otherwise all blocking handlers would run in one step of the event loop.
         """
         self._since_yield += 1
-        if self._since_yield >= YIELD_EVERY or trio.current_time() >= self._yield_at:
+        if self._since_yield >= YIELD_EVERY or self._now() >= self._yield_at:
             self._since_yield = 0
             async with self._turn:
-                self._yield_at = trio.current_time() + YIELD_S
+                self._yield_at = self._now() + YIELD_S
 
     async def pass_turn(self) -> None:
         """A checkpoint while messages are ready. Another reader is woken, because this one may be cancelled."""
@@ -68,14 +74,14 @@ class ReadyQueues:
                     self._left_turns(cache)
                 elif len(ready) > 1:
                     ready.rotate(-1)
-                cache.last_taken = trio.current_time()
+                cache.last_taken = self._now()
                 return message
             ready.popleft()
             cache.listed = False
             # A queue without a valid lock leaves the turns. It is offered again when its lock is renewed.
             if cache.has_next and self._may_use(cache):
                 cache.busy = True
-                cache.last_taken = trio.current_time()
+                cache.last_taken = self._now()
                 message = pending.popleft()
                 if not pending:
                     self._left_turns(cache)
