@@ -74,8 +74,8 @@ store restore backup restored
 cluster add b --route-seconds 1
 cluster drain b --route-seconds 1
 """.strip().splitlines()
-CHANGED = 20
-"""`cluster apply` creates this many topics and groups, and deletes as many."""
+CHANGED = 0.02
+"""`cluster apply` creates this share of the topics and groups, and deletes as many."""
 
 
 class Cost(NamedTuple):
@@ -118,7 +118,7 @@ def write_changes(server: Server) -> None:
     definitions = json.loads((server.folder / "output").read_text())
     for kind in "topic", "group":
         section = definitions[f"{kind}s"]
-        for number in range(CHANGED):
+        for number in range(round(CHANGED * len(section))):
             section[f"renamed{number}"] = section.pop(f"{kind}{number}")
     (server.folder / "changed.json").write_text(json.dumps(definitions))
 

@@ -16,12 +16,13 @@ from trmq import cli
 from trmq.client import internals
 from trmq.client.admin.retention import count_before
 from trmq.client.admin.tables import BrokerTables
+from trmq.client.core.instance import Instance
 from trmq.cluster_ops.definitions import masters
 from trmq.cluster_ops.definitions.user_file import User
 from trmq.cluster_ops.definitions.user_plan import merged
 from trmq.errors import RequestTimeout
 from trmq.message import PAUSED, PREPARED, SENDS_STATE
-from trmq.wire.codes import RequestCode
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.limits import PAUSED_UNTIL, UNTIL_RESUMED
 from trmq.wire.retention import HOUR_MS
 
@@ -114,6 +115,29 @@ def test_only_a_flag_deletes_and_only_in_the_files_sections(run, mq):
     assert ("orders" in mq.admin.topics(), len(mq.admin.route("mails").publish), "billing" in mq.admin.groups()) == (False, 16, True)
     run("apply", {"groups": {}}, "--delete")
     assert ("billing" in mq.admin.groups(), "TOOLS_CONSUMER" in mq.admin.groups()) == (False, True)
+
+
+@pytest.mark.parametrize("refused", [None, RequestCode.DELETE_TOPIC_IN_BROKER_LIST, RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST])
+def test_many_deletions_share_requests_unless_a_master_refuses_the_list(run, mq, monkeypatch, refused):
+    kept = {"topics": {"t1x": {}}, "groups": {"g1x": {}}}
+    many = {"topics": {f"t{number}": {} for number in range(25)}, "groups": {f"g{number}": {} for number in range(25)}}
+    run("apply", {section: kept[section] | many[section] for section in kept})
+    for topic in "%RETRY%g1", "%DLQ%g24", "%DLQ%g1x":
+        mq.admin.create_topic(topic, queues=1)
+    asked, ask = [], Instance.ask
+
+    async def refuse_at_the_second_master(self, address, code, *args, **more):
+        asked.append(code)
+        if code == refused and asked.count(code) % 2 == 0:
+            raise trmq.RemoteRefused(ResponseCode.NO_PERMISSION, "no permission")
+        return await ask(self, address, code, *args, **more)
+
+    monkeypatch.setattr(Instance, "ask", refuse_at_the_second_master)
+    monkeypatch.setattr("trmq.cluster_ops.definitions.plan.LISTED_MAX", 20)
+    assert run("apply", kept, "--delete").out.endswith("50 changes made\n")
+    assert run("diff", kept, "--delete").out == "0 changes would be made\n"
+    assert {topic for topic in mq.admin.topics() if re.search(r"^t\d|%g\d", topic)} == {"t1x", "%DLQ%g1x"}
+    assert bool({RequestCode.DELETE_TOPIC_IN_BROKER, RequestCode.DELETE_SUBSCRIPTIONGROUP} & set(asked)) == (refused is not None)
 
 
 def test_only_a_flag_hides_messages(run, mq):

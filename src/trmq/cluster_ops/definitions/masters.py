@@ -103,3 +103,8 @@ def naming(subject: str) -> Iterator[None]:
         yield
     except RemoteRefused as error:
         raise RemoteRefused(error.code, f"{subject}: {error.remark}") from None
+
+
+def takes_lists(master: Master) -> bool:
+    """Whether one request may change or delete many topics at this master. Only trmq from 0.2.0 on is known to accept that."""
+    return master.release.startswith("trmq ") and not master.release.startswith("trmq 0.1.")

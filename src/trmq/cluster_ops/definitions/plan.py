@@ -31,8 +31,9 @@ from trmq.wire.limits import CONSUME_RATE, SEND_RATE
 from trmq.wire.retention import HOUR_MS, RESERVE_TIME, UNTIL_READ, RetentionRule
 
 from . import user_plan
+from .deletions import LISTED_MAX, Deletions
 from .file import ONLY_ON, PER_BROKER, Definitions, belongs_to_brokers
-from .masters import Master, naming
+from .masters import Master, naming, takes_lists
 from .settings import GROUP, TOPIC, Config, Kind, config_of, settings_of
 from .topic_writes import TopicWrites
 from .user_plan import Step
@@ -215,7 +216,14 @@ class Plan:
         for kind, names in self._further():
             delete = self._mq.admin.delete_topic if kind is TOPIC else self._mq.admin.delete_group
             loss = "its messages" if kind is TOPIC else "its offsets, retries and dead letters"
-            self.steps += [Step(f"{kind.word} {name}: delete with {loss}", partial(delete, name, cluster=cluster)) for name in names]
+            texts = {name: f"{kind.word} {name}: delete with {loss}" for name in names}
+            if len(names) <= FEW_TOPICS or not all(map(takes_lists, self._masters)):
+                self.steps += [Step(texts[name], partial(delete, name, cluster=cluster)) for name in names]
+                continue
+            for first in range(0, len(names), LISTED_MAX):
+                listed = names[first : first + LISTED_MAX]
+                deletions = Deletions(self._mq, kind, listed, cluster)
+                self.steps += [Step(texts[name], partial(deletions.run, name), is_made=deletions.is_done) for name in listed]
 
     def note_further(self) -> None:
         """Add notes that name the topics and consumer groups that the file lacks. This is the alternative to `add_deletions`."""

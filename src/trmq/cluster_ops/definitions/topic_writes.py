@@ -14,7 +14,7 @@ from trmq.client.core.parallel import ask_together
 from trmq.client.internals import Internals
 from trmq.errors import TrmqError
 
-from .masters import Master, naming
+from .masters import Master, naming, takes_lists
 
 logger = logging.getLogger("trmq.cli")
 
@@ -36,9 +36,8 @@ class TopicWrites:
         """The created topics in which the stopped consumer groups have no offsets yet."""
 
     def has_room_for(self, master: Master) -> bool:
-        """Whether a further change at this master may join. Only trmq from 0.2.0 on is known to take a list of topics."""
-        takes_lists = master.release.startswith("trmq ") and not master.release.startswith("trmq 0.1.")
-        return master is self._master and takes_lists and len(self._unwritten) < TOGETHER_MAX
+        """Whether a further change at this master may join."""
+        return master is self._master and takes_lists(master) and len(self._unwritten) < TOGETHER_MAX
 
     def add(self, change: TopicChange) -> None:
         self._unwritten.append(change)

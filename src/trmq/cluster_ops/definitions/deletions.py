@@ -1,0 +1,96 @@
+"""`Deletions`: planned deletions of topics, or of consumer groups, that go to the masters as one list.
+
+A broker saves its whole metadata before it answers a deletion. So the cost of single requests grows with the square of their number.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from trmq.client import Client
+from trmq.client.core.parallel import NO_ANSWER, ask_together
+from trmq.client.internals import Internals
+from trmq.errors import RemoteRefused, RouteNotFound
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.group import DeleteGroupList
+from trmq.wire.bodies.route import DeleteTopicList
+from trmq.wire.codes import RequestCode
+
+from .settings import TOPIC, Kind
+
+logger = logging.getLogger("trmq.cli")
+
+LISTED_MAX = 200
+"""The names of one list. An interruption waits for the list that has begun."""
+LIST_S = 60.0
+"""How long a master may take for one list."""
+
+
+class Deletions:
+    """Each name has its own step in the plan. The first of those steps deletes all names, and the others have nothing left to do."""
+
+    def __init__(self, mq: Client, kind: Kind, names: Sequence[str], cluster: str | None) -> None:
+        self._admin = mq.admin
+        self._internals = Internals(mq.admin)
+        self._kind = kind
+        self._names = names
+        self._cluster = cluster
+        self._is_done = False
+        self._is_refused = False
+
+    def is_done(self) -> bool:
+        return self._is_done
+
+    async def run(self, name: str) -> None:
+        """Delete all names, unless that is done. If a master refuses the list, delete only `name`. Raises `TrmqError`."""
+        if not (self._is_done or self._is_refused):
+            await trio.lowlevel.checkpoint()
+            # A repeat of the command would not find a deleted consumer group, and so would leave its retries and dead letters.
+            with trio.CancelScope(shield=True):
+                try:
+                    await (self._delete_topics(self._names) if self._kind is TOPIC else self._delete_groups())
+                    self._is_done = True
+                # The user may not delete one of the names, for example. The single request names it in its error.
+                except RemoteRefused:
+                    self._is_refused = True
+        if self._is_refused:
+            delete = self._admin.delete_topic if self._kind is TOPIC else self._admin.delete_group
+            with suppress(RouteNotFound):  # only a master that has accepted the list had this topic
+                await delete(name, cluster=self._cluster)
+
+    async def _delete_groups(self) -> None:
+        """Delete the consumer groups with their offsets, and then their retry and dead-letter topics."""
+        await self._ask_masters(RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST, encode_body(DeleteGroupList(list(self._names), True)))
+        groups = set(self._names)
+        if topics := [topic for topic in await self._admin.topics() if _owner(topic) in groups]:
+            await self._delete_topics(topics)
+
+    async def _delete_topics(self, topics: Sequence[str]) -> None:
+        """Delete the topics on every master, and then on every name server. A name server that is down causes only a warning."""
+        await self._ask_masters(RequestCode.DELETE_TOPIC_IN_BROKER_LIST, encode_body(DeleteTopicList(list(topics))))
+        only = {} if self._cluster is None else {"clusterName": self._cluster}
+        forget = partial(self._internals.name_servers.ask_all, RequestCode.DELETE_TOPIC_IN_NAMESRV)
+        try:
+            await ask_together(topics, lambda topic: forget({"topic": topic, **only}))
+        except NO_ANSWER as error:
+            text = "%d topics from %s on are deleted, but a name server that does not respond may keep their routes (%s)"
+            logger.warning(text, len(topics), topics[0], error)
+
+    async def _ask_masters(self, code: int, body: bytes) -> None:
+        """Send the request to each master. Raises `ConnectionLost` before the first request if a broker group has no master."""
+        ask = partial(self._internals.ask, code=code, body=body, timeout=LIST_S)
+        for address in (await self._internals.every_master(self._cluster)).values():
+            await self._internals.broker_groups.at_master(address, ask)
+
+
+def _owner(topic: str) -> str | None:
+    """The consumer group whose retries or dead letters this topic has, or None. The retry topic of pops is `%RETRY%GROUP+TOPIC`."""
+    if topic.startswith(DLQ_PREFIX):
+        return topic.removeprefix(DLQ_PREFIX)
+    return topic.removeprefix(RETRY_PREFIX).partition("+")[0] if topic.startswith(RETRY_PREFIX) else None
