@@ -349,7 +349,7 @@ def is_denied(code: int, remark: str | None) -> bool:
     """Whether access control has refused the request. A slave or a topic's perm may cause the same answer.
 
     Apache's ACL 1.0 has no code of its own: it answers SYSTEM_ERROR with the text of its exception
-    (`NettyRemotingAbstract#processRequestCommand`).
+    (`NettyRemotingAbstract#processRequestCommand`). That text may be anywhere in `remark`, because commands put a broker's name before it.
     """
     return code == ResponseCode.NO_PERMISSION or (code == ResponseCode.SYSTEM_ERROR and "acl.common.AclException" in (remark or ""))
 
