@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from itertools import accumulate, compress
@@ -19,12 +19,12 @@ from math import ceil
 
 from trmq import kernel
 from trmq.common.message_filter import FILTER_COST_MAX, Filter
-from trmq.common.record import decode_record, store_time
+from trmq.common.record import store_time
 from trmq.errors import CorruptRecord, Unreadable
 from trmq.host import NotInMemory
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Damaged
-from trmq.log.base.dispatch import INNER_MARK, TAGS_KEY_PREFIX
+from trmq.log.base.dispatch import INNER_MARK
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.placeholder import GivenUp, is_placeholder
 from trmq.log.base.results import Pull, PullStatus
@@ -37,7 +37,7 @@ from trmq.log.consumequeue.time_search import offset_by_time as search_time
 from trmq.log.consumequeue.unpacking import Unpacker
 from trmq.log.entries import Queue
 from trmq.log.index.key_index import QUERY_MAX, KeyIndex
-from trmq.message import KEY_SEPARATOR, KEYS, TAGS, UNIQ_KEY
+from trmq.log.index.key_search import STEP_BYTES, KeySearch
 
 FILTER_SCAN_BYTES_MAX = 16_000
 """The bytes of units that one pull scans if it may skip some. It scans more only if it asks for more messages than that."""
@@ -49,12 +49,6 @@ PART_UNITS = 128
 
 SPACINGS_MAX = 128
 """`StoreReader.spacings` is emptied when it has this many filters."""
-CANDIDATES_MAX = 64
-"""Records that a query reads in one step."""
-STEP_BYTES = 256 << 10
-"""A query's step also ends after this many bytes."""
-FOUND_BYTES_MAX = (16 << 20) - 4096
-"""The size limit of a query result with several records. No client accepts a frame above 16 MiB."""
 ALL_AT_ONCE = 64
 """A pull without a filter decodes up to this many units with one call."""
 TAGS_AT = 12
@@ -454,64 +448,3 @@ class StoreReader:
         wanted = min(max_count, QUERY_MAX)
         candidates = iter(()) if self.index is None or wanted <= 0 else self.index.candidates(topic, key, begin_ms, end_ms)
         return KeySearch(self, candidates, topic, key, wanted, from_phy)
-
-
-class KeySearch:
-    """A query by key. It runs in steps, because a frequent key, or another one with its hash, may have millions of entries.
-
-    The index stores only hashes, so every candidate is read and compared. A collision never changes the result."""
-
-    def __init__(
-        self, reader: StoreReader, candidates: Iterator[int | NotInMemory | None], topic: str, key: str, wanted: int, from_phy: int = 0
-    ) -> None:
-        self.found: list[memoryview] = []
-        self._again: int | None = None  # a candidate that was not in memory
-        self._reader = reader
-        self._candidates = candidates
-        self._topic = topic
-        self._key = key
-        self._wanted = wanted
-        self._from_phy = from_phy
-
-    def step(self) -> bool:
-        """Check a few more candidates. Returns True when `found` is complete. With `Disk.memory_only` it may raise `NotInMemory`, and the
-        next step continues there."""
-        read = 0
-        for _ in range(CANDIDATES_MAX):
-            phy = next(self._candidates, -1) if self._again is None else self._again
-            if isinstance(phy, NotInMemory):
-                raise phy
-            if phy is None:
-                return False
-            # The newest candidate comes first, so all others are below the limit too. The end of the candidates (-1) also stops here.
-            if phy < self._from_phy:
-                return True
-            # If the read raises `NotInMemory`, the next step repeats this candidate.
-            self._again = phy
-            view = self._reader.stored(phy)
-            self._again = None
-            if view is None:
-                continue
-            if _has_key(view, self._topic, self._key):
-                if self.found and sum(map(len, self.found)) + len(view) > FOUND_BYTES_MAX:
-                    return True
-                self.found.append(view)
-                if len(self.found) == self._wanted:
-                    return True
-            read += len(view)
-            if read >= STEP_BYTES:
-                break
-        return False
-
-
-def _has_key(record: memoryview, topic: str, key: str) -> bool:
-    try:
-        message = decode_record(record, check_crc=False)
-    except CorruptRecord:
-        return False
-    if message.topic != topic:
-        return False
-    properties = message.properties
-    if properties.get(UNIQ_KEY) == key or key in properties.get(KEYS, "").split(KEY_SEPARATOR):
-        return True
-    return key.startswith(TAGS_KEY_PREFIX) and properties.get(TAGS) == key[len(TAGS_KEY_PREFIX) :]

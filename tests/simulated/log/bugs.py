@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from support.seeded import Patch, bug
-from trmq.log import opening, reader, service, store
+from trmq.log import opening, service, store
 from trmq.log.base import retention
 from trmq.log.base.clock import GroupClock
 from trmq.log.commitlog.commit_log import CommitLog
@@ -99,7 +99,7 @@ def a_deleted_topic_is_written_to(patch: Patch) -> None:
 
 @bug(tests=[f"{STORE}::test_a_query_walks_a_long_chain_in_steps"])
 def a_query_reads_all_in_one_step(patch: Patch) -> None:
-    patch.setattr(reader, "CANDIDATES_MAX", 1 << 30)
+    patch.setattr("trmq.log.index.key_search.CANDIDATES_MAX", 1 << 30)
 
 
 @bug(tests=[f"{SLICES}::test_a_start_can_be_given_up_anywhere[lost4]"])

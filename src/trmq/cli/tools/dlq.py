@@ -20,7 +20,7 @@ from trmq.cli.base.output import Output, show, show_one
 from trmq.cli.base.progress import note_progress
 from trmq.cli.base.session import unless_denied, with_client
 from trmq.client import Client
-from trmq.client.admin.dead_letters import LOCKED_MAX, DeadLetter, DeadLetters, Outcome, Resent
+from trmq.client.admin.dead_letters import PLANNED_MAX, DeadLetter, DeadLetters, Outcome, Resent
 from trmq.client.internals import Internals
 from trmq.common.plain_text import printable
 from trmq.config.fields import LONG_MAX
@@ -168,10 +168,13 @@ def resend_dlq(
     rows: list[dict[str, object]] = []
     counts: Counter[Outcome] = Counter()
     collected: list[DeadLetter] = []
+    collected_bytes = 0
 
     async def visit(letters: DeadLetters, letter: DeadLetter) -> bool:
+        nonlocal collected_bytes
         collected.append(letter)
-        if len(collected) == LOCKED_MAX or sum(one.size for one in collected) >= COLLECTED_BYTES:
+        collected_bytes += letter.size
+        if len(collected) == PLANNED_MAX or collected_bytes >= COLLECTED_BYTES:
             await resend_collected(letters)
         return True
 
@@ -187,6 +190,7 @@ def resend_dlq(
 
     def note(results: list[Resent]) -> None:
         """Count and keep the results of the collected dead letters."""
+        nonlocal collected_bytes
         for letter, done in zip(collected, results, strict=True):
             counts[done.outcome] += 1
             row = _named(letter) | {"outcome": done.outcome, "to": done.topic, "detail": done.detail}
@@ -195,6 +199,7 @@ def resend_dlq(
             else:
                 rows.append(row)
         collected.clear()
+        collected_bytes = 0
 
     try:
         code = _each(group, which, namesrv, visit, resend_collected)

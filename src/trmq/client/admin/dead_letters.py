@@ -26,7 +26,7 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
 from trmq.client.fetch.pull_source import plain_pull, read_at
 from trmq.client.send.sender import Sender
-from trmq.client.values.messages import Message, Received, SendStatus
+from trmq.client.values.messages import Message, Received, SendStatus, StoredInRetryTopic
 from trmq.client.values.retry import BROKER_ADDS
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, StoredMessage, encode_properties
@@ -35,15 +35,22 @@ from trmq.wire.fate import FOR_POPS
 from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.pop import RETRY_V2, real_topic
 
-from .key_query import UNCUT, KeyQuery
 from .resend_locks import ResendLocks
 from .resent_copies import ResentCopies
 from .results import QueueStats
 from .shared_lookups import Lookups, SharedLookups
+from .shared_query import SharedQuery
 
 PAGE = 32
 LOCKED_MAX = 128
-"""The dead letters that share one request for their locks, and one look at the routes. Those requests cost as much as about ten resends."""
+"""The dead letters that share one request for their locks, one look at the routes, and one query by key in each topic."""
+PARTS_AT_ONCE = 2
+"""How many such parts are resent at once. The client then works on one while the broker works on the other.
+
+With more, their requests could exceed a broker's `requestsInFlightMax`.
+"""
+PLANNED_MAX = 8 * LOCKED_MAX
+"""The dead letters that are checked together for whether they may be resent in any order."""
 NOT_INDEXED = "an earlier resend is unknown: the broker has no key index (messageIndexEnable), and refuses to read a topic that may have it"
 UNREADABLE = ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER
 """The codes with which a broker refuses to read a queue.
@@ -283,12 +290,15 @@ class DeadLetters:
     ) -> list[Resent]:
         """Do what `resend` does for each of these, and return the results in their order. This is much faster than one call for each.
 
-        Up to 32 are resent at once, so their copies can change places. With `to_origin`, those of one sharding key keep their order.
+        Up to 64 are resent at once, so their copies can change places. With `to_origin`, those of one sharding key keep their order.
         """
         how = _How(to_origin=to_origin, again=again, dry_run=dry_run)
         results = list[Resent]()
         while len(results) < len(letters):
-            results += await self._resend_together(_independent(letters[len(results) : len(results) + LOCKED_MAX], how), how)
+            some = _independent(letters[len(results) : len(results) + PLANNED_MAX], how)
+            parts = [some[first : first + LOCKED_MAX] for first in range(0, len(some), LOCKED_MAX)]
+            for of_part in await ask_together(parts, partial(self._resend_together, how=how), at_once=PARTS_AT_ONCE):
+                results += of_part
         return results
 
     async def _resend_together(self, letters: Sequence[DeadLetter], how: _How) -> list[Resent]:
@@ -300,7 +310,7 @@ class DeadLetters:
         if not (how.again or how.dry_run):
             await locks.take(letters)
         # The routes are read after the locks, so they have each broker to which another run has sent a copy.
-        lookups = SharedLookups(self._admin)
+        lookups = SharedLookups(self._admin, _query_for_copies(letters))
 
         async def resend(number: int) -> Resent:
             letter = letters[number]
@@ -360,18 +370,16 @@ class DeadLetters:
         """Search for a copy that an earlier resend of this dead letter has stored."""
         if (original := _original(letter)).resent_to:
             return _EarlierCopy(original.resent_to)
-        # A copy is stored after its dead letter. But a drain may have moved the dead letter behind its copy.
-        after = letter if original.id == letter.offset_message_id else None
+        after = letter if _precedes_its_copies(letter) else None
         for topic, route_of in resend_topics(self._group, origin).items():
             with suppress(RouteNotFound):
-                query = KeyQuery(letter.message_id, UNCUT, unique=True, topic=topic)
-                if await query.any_is(original.is_resent_as, lookups, await lookups.route(route_of), after=after):
+                if await lookups.has(letter.message_id, original.is_resent_as, topic, await lookups.route(route_of), after=after):
                     return _EarlierCopy(topic)
         try:
             route = await lookups.route(letter.queue.topic)
         except RouteNotFound:
             return _EarlierCopy()
-        indexed = await KeyQuery(letter.message_id, UNCUT, unique=True).run(lookups, route)
+        indexed = await lookups.with_key(letter.message_id, route)
         # The key index does not even have the dead letter itself. So the searches above prove nothing.
         if not indexed and letter.properties.get(names.UNIQ_KEY):
             async with self._learning:
@@ -443,11 +451,14 @@ class DeadLetters:
         return None if (await self._instance.route(topic)).publish else f"topic {topic} has no writable queue now"
 
     async def _send(self, copy: Message, topic: str, queue: MessageQueue | None, lookups: SharedLookups) -> Resent:
-        """Send the copy. A copy for a retry topic is read back, because the broker may have made it a dead letter at once."""
+        """Send the copy, and check that it has not become a dead letter at once.
+
+        A copy for a retry topic is read back for that, unless the broker's answer rules it out.
+        """
         sent = await self._sender.send(copy, queue=queue)
         if sent.status in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT):
             return Resent(Outcome.UNKNOWN, topic, f"the copy is stored, but may still be lost: {sent.status.name}")
-        if topic.startswith(RETRY_PREFIX):
+        if topic.startswith(RETRY_PREFIX) and not isinstance(sent, StoredInRetryTopic):
             try:
                 stored = await lookups.message_by_id(sent.offset_message_id)
             except TrmqError as error:
@@ -468,6 +479,21 @@ def _independent(letters: Sequence[DeadLetter], how: _How) -> Sequence[DeadLette
             return letters[:count]
         seen |= marks
     return letters
+
+
+def _precedes_its_copies(letter: DeadLetter) -> bool:
+    """Whether each copy in the dead letter's broker group is later in the log. A drain may have moved a dead letter behind its copy."""
+    return _original(letter).id == letter.offset_message_id
+
+
+def _query_for_copies(letters: Sequence[DeadLetter]) -> SharedQuery:
+    """The search for the copies of these dead letters of one queue. It leaves out the earlier deliveries of their messages."""
+    starts: dict[str, int] = {}
+    for letter in letters:
+        start = letter.phy_offset if _precedes_its_copies(letter) else 0
+        # A message that was resent and has failed again has two dead letters, with the same key.
+        starts[letter.message_id] = min(start, starts.get(letter.message_id, start))
+    return SharedQuery(starts, letters[0].queue.broker_name)
 
 
 def _failure(topic: str, error: TrmqError) -> Resent:

@@ -150,8 +150,10 @@ class KeyQuery:
         records = {name: b"".join(decode_body(answer.body, WaitingList).records) for name, answer in result.answers.items()}
         return self._with_key(records)
 
-    def fields(self, topic: str) -> dict[str, str]:
-        return fields_of(QueryMessage(topic, self.key, self.max_count, self.begin_ms, self.end_ms, unique_key_query=self.unique))
+    def fields(self, topic: str, keys: str | None = None) -> dict[str, str]:
+        """The header of the request. `keys` asks a trmq broker for several keys: see `QueryMessage`."""
+        header = QueryMessage(topic, self.key, self.max_count, self.begin_ms, self.end_ms, unique_key_query=self.unique, trmq_keys=keys)
+        return fields_of(header)
 
     def _matches(self, result: GroupAnswers) -> list[Received]:
         """The messages with the key in the answers to QUERY_MESSAGE. Raises any refusal other than QUERY_NOT_FOUND."""

@@ -1,4 +1,4 @@
-"""`SharedLookups`: lets the resends of some dead letters ask the name servers each question only once."""
+"""`SharedLookups`: lets the resends of some dead letters ask each question only once, and share their queries by key."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from trmq.client.core.routes import TopicRoute
 from trmq.client.values.messages import Received
 from trmq.errors import TrmqError
 
+from .key_query import UNCUT, KeyQuery
 from .results import BrokerInfo
+from .shared_query import SharedQuery
 
 T = TypeVar("T")
 
@@ -30,10 +32,14 @@ class Lookups(Protocol):
 
 
 class SharedLookups:
-    """Keeps each answer, and each error, for its own short life. No answer is older than this object. Tasks may share it."""
+    """Keeps each answer, and each error, for its own short life. No answer is older than this object. Tasks may share it.
 
-    def __init__(self, admin: Lookups) -> None:
+    `query` has the UNIQ_KEYs that will be searched for. The first search in a topic asks for all of them.
+    """
+
+    def __init__(self, admin: Lookups, query: SharedQuery | None = None) -> None:
         self._admin = admin
+        self._query = query or SharedQuery()
         self._answers: dict[Hashable, Any] = {}
         self._asking: dict[Hashable, trio.Event] = {}
         """The questions on their way. A lock would let the waiting tasks go one by one, and each request would then need its own write."""
@@ -48,6 +54,21 @@ class SharedLookups:
     async def collect(self, groups: Mapping[str, GroupAddresses], code: int, fields: Mapping[str, str], *, timeout: float) -> GroupAnswers:
         """As `BrokerGroups.collect`. The brokers' answers are not kept."""
         return await self._admin._groups.collect(groups, code, fields, timeout=timeout)
+
+    async def with_key(self, key: str, route: TopicRoute) -> list[Received]:
+        """The messages of the route's topic with this UNIQ_KEY. Raises like `KeyQuery.run`."""
+        found = await self._once(("all", route.topic), lambda: SharedQuery(self._query.starts).run(self, route, route.topic))
+        return found[key] if key in found else await KeyQuery(key, UNCUT, unique=True).run(self, route)
+
+    async def has(self, key: str, wanted: Callable[[Received], bool], topic: str, route: TopicRoute, *, after: Received | None) -> bool:
+        """Whether any message of `topic` with this UNIQ_KEY is `wanted`. See `KeyQuery.any_is`.
+
+        No wanted message may be before the key's start offset in the shared query.
+        """
+        found = await self._once(("later", topic, route.topic), lambda: self._query.run(self, route, topic))
+        if key in found:
+            return any(map(wanted, found[key]))
+        return await KeyQuery(key, UNCUT, unique=True, topic=topic).any_is(wanted, self, route, after=after)
 
     async def message_by_id(self, offset_message_id: str) -> Received:
         """As `Admin.message_by_id`. The list of brokers is read again only if none of them has the message."""

@@ -20,7 +20,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 TOGETHER = 32
-"""The most requests that `ask_together` has in flight."""
+"""The most requests that `ask_together` has in flight by default."""
 NO_ANSWER = (ConnectionLost, RequestTimeout)
 """The errors of a server that did not answer. Any other `TrmqError` counts as an answer."""
 
@@ -61,8 +61,8 @@ async def ask_each(
     return {key: answers[key] for key in wanted if key in answers}, {key: failures[key] for key in wanted if key in failures}
 
 
-async def ask_together(items: Iterable[K], ask: Callable[[K], Awaitable[V]]) -> list[V]:
-    """Run `ask(item)` for all items, `TOGETHER` at a time, and return the results in their order. Use it to ask one broker about many
+async def ask_together(items: Iterable[K], ask: Callable[[K], Awaitable[V]], *, at_once: int = TOGETHER) -> list[V]:
+    """Run `ask(item)` for all items, `at_once` at a time, and return the results in their order. Use it to ask one broker about many
     queues. It stops at the first `TrmqError` and raises it, so a silent broker costs only one wait."""
     wanted = list(items)
     errors = list[TrmqError]()
@@ -78,7 +78,7 @@ async def ask_together(items: Iterable[K], ask: Callable[[K], Awaitable[V]]) -> 
                 nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for _ in wanted[:TOGETHER]:
+        for _ in wanted[:at_once]:
             nursery.start_soon(work)
     if errors:
         raise errors[0]

@@ -34,7 +34,7 @@ from trmq.client.core.parallel import NO_ANSWER
 from trmq.client.core.routes import TopicRoute
 from trmq.client.core.unsupported import send_remedy
 from trmq.client.core.window import Window
-from trmq.client.values.messages import Message, SendResult, SendStatus
+from trmq.client.values.messages import Message, SendResult, SendStatus, StoredInRetryTopic
 from trmq.client.values.options import check_group_name
 from trmq.client.values.packing import COMPRESS_OVER, compress
 from trmq.client.values.retry import Verdict, is_definite, shard
@@ -611,4 +611,5 @@ def _result(answer: Command, queue: MessageQueue, key: str) -> SendResult:
         raise SendFailed(f"the broker's answer to a send cannot be understood: {error}", key, unknown=True) from error
     if header.queue_id != queue.queue_id:
         queue = MessageQueue(queue.topic, queue.broker_name, header.queue_id)
-    return SendResult(STATUSES[answer.code], key, header.msg_id, queue, header.queue_offset, header.recall_handle)
+    kind = StoredInRetryTopic if header.trmq_in_retry_topic else SendResult
+    return kind(STATUSES[answer.code], key, header.msg_id, queue, header.queue_offset, header.recall_handle)

@@ -121,6 +121,12 @@ class SendResult:
     """For `Producer.recall`, if the message waits for its `delay` or `deliver_at`."""
 
 
+class StoredInRetryTopic(SendResult):
+    """The result for the copy of a dead letter, if the broker has confirmed that the copy is no dead letter."""
+
+    __slots__ = ()
+
+
 @attrs.frozen
 class Message:
     """A message ready to be sent, with the UNIQ_KEY it will carry. Made by `Producer.prepare`, which checks it."""

@@ -7,9 +7,12 @@ Source: ref:protocol#11.3. Queue offsets count entries; `ViewMessage.offset` is 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Literal
 
 import msgspec
+
+from trmq.errors import RemoteProtocolError
 
 from .base import EnumName, Header, Int32, Int64
 
@@ -195,7 +198,10 @@ class NotifyConsumerIdsChanged(Header):
 
 
 class QueryMessage(Header):
-    """12: messages with this key (or UNIQ_KEY, when extFields hold `_UNIQUE_KEY_QUERY`="true"), stored between the times (ms)."""
+    """12: messages with this key (or UNIQ_KEY, when extFields hold `_UNIQUE_KEY_QUERY`="true"), stored between the times (ms).
+
+    With `trmq_keys`, a trmq broker searches for these keys in place of `key`: see `encode_key_list`. Other brokers ignore the field.
+    """
 
     topic: str
     key: str
@@ -205,13 +211,32 @@ class QueryMessage(Header):
     index_type: str | None = None
     last_key: str | None = None
     unique_key_query: bool | None = msgspec.field(default=None, name="_UNIQUE_KEY_QUERY")
+    trmq_keys: str | None = None
+
+
+def encode_key_list(keys: Iterable[tuple[str, int]]) -> str:
+    """Write `trmq_keys`, such as "0:a 4096:b". Each key has the log offset at which its search begins. A key must have no space."""
+    return " ".join(f"{start}:{key}" for key, start in keys)
+
+
+def decode_key_list(text: str, count_max: int) -> list[tuple[str, int]]:
+    """Read the first `count_max` keys of `trmq_keys`, each with its log offset. Raises `RemoteProtocolError`."""
+    entries = [entry.partition(":") for entry in text.split(" ", count_max)[:count_max]]
+    try:
+        return [(key, int(start)) for start, _, key in entries]
+    except ValueError:
+        raise RemoteProtocolError("the field trmqKeys is invalid: each entry must be OFFSET:KEY") from None
 
 
 class QueryMessageResponse(Header):
-    """How far the key index reaches. Answer to 12. `Phyoffset` is spelled that way on the wire."""
+    """How far the key index reaches. Answer to 12. `Phyoffset` is spelled that way on the wire.
+
+    `trmq_keys_searched` answers `trmq_keys`: the body has all messages of that many keys, counted from the first.
+    """
 
     index_last_update_timestamp: Int64
     index_last_update_phyoffset: Int64
+    trmq_keys_searched: Int32 | None = None
 
 
 class ViewMessage(Header):

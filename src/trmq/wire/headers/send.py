@@ -76,6 +76,8 @@ class SendMessageResponse(Header):
     transaction_id: str | None = None
     batch_uniq_id: str | None = None
     recall_handle: str | None = None
+    trmq_in_retry_topic: bool | None = None
+    """A trmq broker says this of the copy of a dead letter, unless it has made the copy a dead letter too."""
 
 
 class ConsumerSendMsgBack(Header):

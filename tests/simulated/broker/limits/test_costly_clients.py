@@ -149,7 +149,7 @@ async def test_what_is_remembered_of_pulls_is_limited_for_all_together(autojump_
 
 
 async def test_few_queries_by_key_keep_large_messages_at_a_time(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trmq.log.reader.STEP_BYTES", 1)
+    monkeypatch.setattr("trmq.log.index.key_search.STEP_BYTES", 1)
     async with running(mapped_file_size_commit_log=32 << 20) as lab:
         for _ in range(8):
             lab.broker.opened.appender.put(PutRequest("T", 0, b"x" * 100_000, {"KEYS": "k"}))

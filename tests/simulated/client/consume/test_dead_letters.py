@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from typing import Any
 
@@ -15,6 +16,7 @@ from simulated.client.consume.records import DAMAGES, serve_unchecked
 from simulated.client.lab import running
 from trmq.client.admin.dead_letters import NOT_INDEXED, DeadLetters, Outcome, Resent
 from trmq.client.admin.resend_locks import ResendLocks
+from trmq.client.admin.shared_lookups import SharedLookups
 from trmq.client.core.instance import Instance
 from trmq.client.core.name_servers import NameServers
 from trmq.errors import ConnectionLost, CorruptRecord
@@ -35,6 +37,11 @@ async def bury(mq: trmq.Client, count: int, topic: str = "T", **options: Any) ->
 async def outcomes(mq: trmq.Client, **options: bool) -> list[Outcome]:
     letters = mq.admin.dead_letters_of("G")
     return [(await letters.resend(letter, **options)).outcome async for letter in letters]
+
+
+async def outcomes_together(mq: trmq.Client, **options: bool) -> list[Outcome]:
+    letters = mq.admin.dead_letters_of("G")
+    return [resent.outcome for resent in await letters.resend_many([letter async for letter in letters], **options)]
 
 
 async def bodies(mq: trmq.Client, **which: Any) -> list[bytes]:
@@ -123,6 +130,13 @@ async def test_a_copy_that_dies_at_once_is_a_failure(autojump_clock: trio.testin
         await bury(mq, 1)
         monkeypatch.setattr(type(lab.brokers["a"].round.locks), "any_held", lambda *args: True)
         assert await outcomes(mq) == [Outcome.FAILED]
+
+
+async def test_a_copy_that_the_broker_confirms_is_not_read_back(autojump_clock, monkeypatch):
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 1)
+        monkeypatch.delattr(SharedLookups, "message_by_id")
+        assert await outcomes(mq) == [Outcome.RESENT]
 
 
 async def test_each_failure_has_its_reason_and_stops_nothing(autojump_clock: trio.testing.MockClock) -> None:
@@ -501,3 +515,64 @@ async def test_locks_are_taken_and_given_back_although_a_broker_takes_only_small
         await first.give_back(found)
         await second.take(found)
         assert all(map(second.covers, found))
+
+
+@pytest.mark.parametrize("to_origin", [False, True])
+async def test_many_share_one_query_in_each_topic(autojump_clock, key_queries, to_origin):
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 100)
+        assert await outcomes_together(mq, to_origin=to_origin) == [Outcome.RESENT] * 100
+        assert key_queries == ["%RETRY%G", "%RETRY%G+T", "T", "%DLQ%G"]
+        assert await outcomes_together(mq) == [Outcome.ALREADY_RESENT] * 100
+
+
+async def test_a_shared_query_finds_the_copy_between_two_dead_letters_of_one_message(autojump_clock):
+    async with running() as lab, lab.connect() as mq:
+        await bury(mq, 2)
+        assert await outcomes_together(mq) == [Outcome.RESENT] * 2
+        async with mq.consumer("T", group="G") as consumer:
+            for _ in range(2):
+                await (await anext(consumer)).nack(delay_level=-1)
+        assert await outcomes_together(mq) == [Outcome.ALREADY_RESENT] * 2 + [Outcome.RESENT] * 2
+
+
+@pytest.mark.parametrize("limit", ["records", "bytes", "keys"])
+async def test_keys_that_a_shared_query_leaves_unfinished_are_searched_one_by_one(autojump_clock, monkeypatch, limit):
+    async with running() as lab, lab.connect() as mq, mq.producer() as producer:
+        lab.crash("a")
+        await lab.start_broker("a", default_query_max_num=2 if limit == "records" else 32)
+        await bury(mq, 4)
+        assert await outcomes_together(mq) == [Outcome.RESENT] * 4
+        key = [letter.message_id async for letter in mq.admin.dead_letters_of("G")][2]
+        for _ in range(2):
+            await trio.sleep(5)
+            await producer.send(trmq.Message("%RETRY%G", bytes(1000), key, f"UNIQ_KEY\x01{key}\x02"))
+        if limit == "bytes":
+            monkeypatch.setattr("trmq.log.index.key_search.FOUND_BYTES_MAX", 2000)
+        if limit == "keys":
+            monkeypatch.setattr("trmq.broker.serving.handlers.admin.query.KEYS_MAX", 2)
+        assert await outcomes_together(mq) == [Outcome.ALREADY_RESENT] * 4
+
+
+@pytest.mark.parametrize("other_group", ["answers", "is silent", "knows no shared query"])
+async def test_a_shared_query_searches_the_whole_log_of_another_broker_group(autojump_clock, monkeypatch, other_group):
+    """The copies in `b` have lower log offsets than their dead letters have in `a`."""
+    ask = Instance.ask
+
+    async def ask_b(self, address, code, fields=None, *args, **more):
+        if code == RequestCode.QUERY_MESSAGE and fields["topic"] == "T" and address == lab.address("b"):
+            if other_group == "is silent":
+                raise ConnectionLost("the broker is down")
+            if other_group == "knows no shared query":
+                fields = {name: value for name, value in fields.items() if name != "trmqKeys"}
+        return await ask(self, address, code, fields, *args, **more)
+
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        await mq.admin.create_topic("U", queues=1)
+        await producer.send("U", random.Random(0).randbytes(20_000), queue=trmq.MessageQueue("U", "a", 0))
+        await bury(mq, 3, queue=trmq.MessageQueue("T", "a", 0))
+        await mq.admin.create_topic("T", queues=1, perm=4, broker=lab.address("a"))
+        async with lab.connect("operator") as operator:
+            assert await outcomes(operator, to_origin=True) == [Outcome.RESENT] * 3
+        monkeypatch.setattr(Instance, "ask", ask_b)
+        assert await outcomes_together(mq) == [Outcome.FAILED if other_group == "is silent" else Outcome.ALREADY_RESENT] * 3

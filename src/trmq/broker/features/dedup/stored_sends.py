@@ -30,11 +30,13 @@ from trmq.log.base.cold_reads import read_nowait
 from trmq.log.base.dispatch import UNQUEUED
 from trmq.log.base.index_files import UNUSABLE
 from trmq.message import (
+    DEAD_LETTER_ID,
     HALF_TOPIC,
     HOST_V6_SIZE,
     INNER_BATCH,
     INNER_NUM,
     PROPERTIES_BYTES_MAX,
+    RETRY_PREFIX,
     RETRY_TOPIC_BYTES_MAX,
     TRANSACTION_MASK,
     UNIQ_KEY,
@@ -171,4 +173,6 @@ def answer_fields(broker_name: str, topic: str, properties: Mapping[str, str]) -
     """The rare fields in the answer to a message that is stored in this topic, with these properties."""
     if INNER_NUM in properties:
         return {"batchUniqId": properties[UNIQ_KEY]}
+    if DEAD_LETTER_ID in properties and topic.startswith(RETRY_PREFIX):
+        return {"trmqInRetryTopic": "true"}
     return recall_field(broker_name, topic, properties)

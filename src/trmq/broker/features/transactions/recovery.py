@@ -23,7 +23,7 @@ from trmq.log.base.cold_reads import loaded, read_in_steps, read_nowait
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.index.key_index import QUERY_MAX
-from trmq.log.reader import KeySearch
+from trmq.log.index.key_search import KeySearch
 from trmq.message import (
     CHECK_MAX_TOPIC,
     HALF_TOPIC,

@@ -22,7 +22,7 @@ from trmq.log import Store
 from trmq.log.base.damage import Damaged
 from trmq.log.base.dispatch import delivery_ms
 from trmq.log.base.timer_code import KIND_BITS, timer_code
-from trmq.log.reader import KeySearch
+from trmq.log.index.key_search import KeySearch, KeysSearch
 from trmq.message import (
     CHECK_MAX_TOPIC,
     HALF_TOPIC,
@@ -43,7 +43,7 @@ LOOKED_MAX = 5_000
 """The records with one key that a search looks at, newest first."""
 
 
-def search_waits(store: Store, search: KeySearch) -> Iterator[Wait]:
+def search_waits(store: Store, search: KeySearch | KeysSearch) -> Iterator[Wait]:
     """Run a search. Between two steps, yield a checkpoint or a disk load for the caller to await."""
     disk = store.disk
     missing = ""

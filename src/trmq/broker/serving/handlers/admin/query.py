@@ -6,6 +6,7 @@ Source: ref:client#11; `QueryMessageProcessor`, `AdminBrokerProcessor#queryConsu
 from __future__ import annotations
 
 from functools import partial
+from itertools import starmap
 
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
 from trmq.broker.serving.handlers.records import permitted_record
@@ -16,17 +17,19 @@ from trmq.errors import RemoteProtocolError
 from trmq.log.base.cold_reads import read_in_steps
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT
-from trmq.log.reader import KeySearch
+from trmq.log.index.key_search import KeySearch, KeysSearch
 from trmq.remoting import Answer, Connection, HandlerSteps, Job
 from trmq.wire.bodies import encode_in_steps
 from trmq.wire.bodies.report import ConsumeQueueData, QueryConsumeQueueResponseBody
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import QueryConsumeQueue
-from trmq.wire.headers.pull import QueryMessage, QueryMessageResponse, ViewMessage
+from trmq.wire.headers.pull import QueryMessage, QueryMessageResponse, ViewMessage, decode_key_list
 
 UNITS_MAX = 10_000
 """Units of one QUERY_CONSUME_QUEUE answer."""
+KEYS_MAX = 256
+"""Keys that one QUERY_MESSAGE searches for. The answer tells the client which are left."""
 
 
 @waits_for_the_disk
@@ -52,7 +55,7 @@ def query_message(round_: Round, conn: Connection, command: Command) -> Answer:
     """Return the records with a key in a time range, newest first.
 
     A query by UNIQ_KEY gets the configured number, whatever it asks for. A query that needs more than one step drops its results, waits for
-    a free slot, and restarts, because the results of each query may fill a frame.
+    a free slot, and restarts, because the results of each query may fill a frame. A query for several keys always waits for a slot.
     """
     broker = round_.broker
     opened = round_.opened
@@ -63,7 +66,7 @@ def query_message(round_: Round, conn: Connection, command: Command) -> Answer:
     if header.index_type == "T" and not key.startswith("T#"):
         key = f"T#{key}"  # 5.4 asks for a tag by an index type of its own
 
-    def begin() -> KeySearch:
+    def begin(key: str, from_phy: int = 0) -> KeySearch:
         most = min(count, broker.config.max_msgs_num_batch)
         return opened.store.search(
             header.topic,
@@ -71,7 +74,7 @@ def query_message(round_: Round, conn: Connection, command: Command) -> Answer:
             max_count=most,
             begin_ms=header.begin_timestamp,
             end_ms=header.end_timestamp,
-            from_phy=broker.deleted.hidden_below(header.topic),
+            from_phy=max(from_phy, broker.deleted.hidden_below(header.topic)),
         )
 
     def answer(search: KeySearch) -> bytes:
@@ -84,12 +87,22 @@ def query_message(round_: Round, conn: Connection, command: Command) -> Answer:
 
     async def in_turn() -> bytes:
         async with broker.searches:
-            search = begin()
+            search = begin(key)
             for wait in search_waits(opened.store, search):
                 await wait()
             return answer(search)
 
-    quick = begin()
+    async def all_in_turn(keys: list[tuple[str, int]]) -> bytes:
+        async with broker.searches:
+            search = KeysSearch(starmap(begin, keys))
+            for wait in search_waits(opened.store, search):
+                await wait()
+            fields = QueryMessageResponse(*opened.store.indexed(), trmq_keys_searched=search.searched)
+            return encode_response(command, ResponseCode.SUCCESS, fields, body=b"".join(search.found))
+
+    if header.trmq_keys is not None:
+        return Job(partial(all_in_turn, decode_key_list(header.trmq_keys, KEYS_MAX)))
+    quick = begin(key)
     return answer(quick) if next(search_waits(opened.store, quick), None) is None else Job(in_turn)
 
 
