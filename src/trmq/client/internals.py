@@ -131,6 +131,10 @@ class Internals:
         """Raise `ConnectionLost` if this topic, which has no route, may be in a broker group that is down."""
         await self._admin._check_absent(topic, cluster)
 
+    async def delete_pop_retries(self, topic: str, masters: Collection[str], cluster: str | None) -> None:
+        """Delete a retry topic of pops, `%RETRY%GROUP+TOPIC`, at these masters and at the name servers."""
+        await self._admin._delete_pop_retries(topic, masters, cluster)
+
     async def topic_config(self, address: str, topic: str) -> TopicConfig | None:
         """The topic's configuration on this broker. None if the topic is new there, or if the broker is too old to tell."""
         return await self._admin._topic_config(address, topic)

@@ -14,9 +14,11 @@ from process.server import Finished
 from support.manual_pages import section
 from trmq import cli
 from trmq.client import internals
+from trmq.client.admin.admin import Admin
 from trmq.client.admin.retention import count_before
 from trmq.client.admin.tables import BrokerTables
 from trmq.client.core.instance import Instance
+from trmq.client.core.name_servers import NameServers
 from trmq.cluster_ops.definitions import masters
 from trmq.cluster_ops.definitions.user_file import User
 from trmq.cluster_ops.definitions.user_plan import merged
@@ -138,6 +140,59 @@ def test_many_deletions_share_requests_unless_a_master_refuses_the_list(run, mq,
     assert run("diff", kept, "--delete").out == "0 changes would be made\n"
     assert {topic for topic in mq.admin.topics() if re.search(r"^t\d|%g\d", topic)} == {"t1x", "%DLQ%g1x"}
     assert bool({RequestCode.DELETE_TOPIC_IN_BROKER, RequestCode.DELETE_SUBSCRIPTIONGROUP} & set(asked)) == (refused is not None)
+
+
+def _many_groups(run, mq):
+    run("apply", {"groups": {f"g{number}": {} for number in range(40)}})
+    for number in range(40):
+        mq.admin.create_topic(f"%DLQ%g{number}", queues=1)
+
+
+def test_a_repeat_finishes_many_deletions_that_an_error_has_ended(run, mq, monkeypatch):
+    _many_groups(run, mq)
+    ask = Instance.ask
+
+    async def lose_the_answer(self, address, code, *args, **more):
+        answer = await ask(self, address, code, *args, **more)
+        if code == RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST and address == last_master:
+            raise RequestTimeout("no answer")
+        return answer
+
+    last_master = max(mq.admin.cluster(), key=lambda broker: broker.broker_name).address
+    with monkeypatch.context() as patch:
+        patch.setattr(Instance, "ask", lose_the_answer)
+        assert run("apply", {"groups": {}}, "--delete").code != 0
+    assert run("apply", {"groups": {}}, "--delete").code == 0
+    assert not [topic for topic in mq.admin.topics() if "%g" in topic]
+
+
+def test_a_silent_name_server_leaves_no_deleted_route_at_the_others(run, mq, monkeypatch):
+    _many_groups(run, mq)
+    ask_all = NameServers.ask_all
+
+    async def one_is_silent(self, code, *args, **more):
+        answers = await ask_all(self, code, *args, **more)
+        if code == RequestCode.DELETE_TOPIC_IN_NAMESRV:
+            removed.add(args[0]["topic"])
+            raise RequestTimeout("no answer from the second name server")
+        return answers
+
+    removed = set()
+    monkeypatch.setattr(NameServers, "ask_all", one_is_silent)
+    assert run("apply", {"groups": {}}, "--delete").code == 0
+    assert removed == {f"%DLQ%g{number}" for number in range(40)}
+
+
+def test_the_retries_of_pops_do_not_make_a_master_refuse_the_list(run, mq, monkeypatch):
+    _many_groups(run, mq)
+    topics = Admin.topics
+
+    async def with_a_route_for_pops(self):
+        return [*await topics(self), "%RETRY%g7+T"]
+
+    monkeypatch.setattr(Admin, "topics", with_a_route_for_pops)
+    monkeypatch.setattr(Admin, "delete_group", None)
+    assert run("apply", {"groups": {}}, "--delete").out.endswith("40 changes made\n")
 
 
 def test_only_a_flag_hides_messages(run, mq):

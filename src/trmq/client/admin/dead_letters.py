@@ -45,10 +45,9 @@ PAGE = 32
 LOCKED_MAX = 128
 """The dead letters that share one request for their locks, one look at the routes, and one query by key in each topic."""
 PARTS_AT_ONCE = 2
-"""How many such parts are resent at once. The client then works on one while the broker works on the other.
-
-With more, their requests could exceed a broker's `requestsInFlightMax`.
-"""
+"""How many such parts are resent at once. The client then works on one while the broker works on the other."""
+LETTERS_AT_ONCE = 24
+"""The resends in flight in each part. All together must stay below a broker's `requestsInFlightMax`, which is 64 by default."""
 PLANNED_MAX = 8 * LOCKED_MAX
 """The dead letters that are checked together for whether they may be resent in any order."""
 NOT_INDEXED = "an earlier resend is unknown: the broker has no key index (messageIndexEnable), and refuses to read a topic that may have it"
@@ -290,7 +289,7 @@ class DeadLetters:
     ) -> list[Resent]:
         """Do what `resend` does for each of these, and return the results in their order. This is much faster than one call for each.
 
-        Up to 64 are resent at once, so their copies can change places. With `to_origin`, those of one sharding key keep their order.
+        Up to 48 are resent at once, so their copies can change places. With `to_origin`, those of one sharding key keep their order.
         """
         how = _How(to_origin=to_origin, again=again, dry_run=dry_run)
         results = list[Resent]()
@@ -331,7 +330,7 @@ class DeadLetters:
                 self._done[key] = letter.offset_message_id, resent
             return resent
 
-        results = await ask_together(range(len(letters)), resend)
+        results = await ask_together(range(len(letters)), resend, at_once=LETTERS_AT_ONCE)
         await locks.give_back([letter for letter, resent in zip(letters, results, strict=True) if resent.outcome is not Outcome.UNKNOWN])
         return results
 

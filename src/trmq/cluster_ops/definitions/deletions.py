@@ -6,7 +6,7 @@ A broker saves its whole metadata before it answers a deletion. So the cost of s
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -15,7 +15,7 @@ import trio
 from trmq.client import Client
 from trmq.client.core.parallel import NO_ANSWER, ask_together
 from trmq.client.internals import Internals
-from trmq.errors import RemoteRefused, RouteNotFound
+from trmq.errors import RemoteRefused, RouteNotFound, TrmqError
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.group import DeleteGroupList
@@ -51,7 +51,7 @@ class Deletions:
         """Delete all names, unless that is done. If a master refuses the list, delete only `name`. Raises `TrmqError`."""
         if not (self._is_done or self._is_refused):
             await trio.lowlevel.checkpoint()
-            # A repeat of the command would not find a deleted consumer group, and so would leave its retries and dead letters.
+            # A repeat of the command would not find a deleted topic, and so would leave its route at the name servers.
             with trio.CancelScope(shield=True):
                 try:
                     await (self._delete_topics(self._names) if self._kind is TOPIC else self._delete_groups())
@@ -65,22 +65,43 @@ class Deletions:
                 await delete(name, cluster=self._cluster)
 
     async def _delete_groups(self) -> None:
-        """Delete the consumer groups with their offsets, and then their retry and dead-letter topics."""
+        """Delete the consumer groups with their offsets, retries and dead letters.
+
+        The topics go first, because a repeat of the command would not find those of a deleted group.
+        """
+        await self._delete_topics([topic for topic in await self._topics_of_groups() if "+" not in topic])
         await self._ask_masters(RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST, encode_body(DeleteGroupList(list(self._names), True)))
+        # A running consumer may have created its retry topic again. And the retry topics of pops, with a `+`, still have routes.
+        left = await self._topics_of_groups()
+        await self._delete_topics([topic for topic in left if "+" not in topic])
+        masters = (await self._internals.every_master(self._cluster)).values()
+        await ask_together([topic for topic in left if "+" in topic], partial(self._delete_pop_retries, masters))
+
+    async def _topics_of_groups(self) -> list[str]:
         groups = set(self._names)
-        if topics := [topic for topic in await self._admin.topics() if _owner(topic) in groups]:
-            await self._delete_topics(topics)
+        return [topic for topic in await self._admin.topics() if _owner(topic) in groups]
+
+    async def _delete_pop_retries(self, masters: Collection[str], topic: str) -> None:
+        await self._internals.delete_pop_retries(topic, masters, self._cluster)
 
     async def _delete_topics(self, topics: Sequence[str]) -> None:
         """Delete the topics on every master, and then on every name server. A name server that is down causes only a warning."""
+        if not topics:
+            return
         await self._ask_masters(RequestCode.DELETE_TOPIC_IN_BROKER_LIST, encode_body(DeleteTopicList(list(topics))))
         only = {} if self._cluster is None else {"clusterName": self._cluster}
-        forget = partial(self._internals.name_servers.ask_all, RequestCode.DELETE_TOPIC_IN_NAMESRV)
-        try:
-            await ask_together(topics, lambda topic: forget({"topic": topic, **only}))
-        except NO_ANSWER as error:
+        errors = list[TrmqError]()
+
+        async def remove_route(topic: str) -> None:
+            try:
+                await self._internals.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
+            except NO_ANSWER as error:  # the other name servers must still learn of the further topics
+                errors.append(error)
+
+        await ask_together(topics, remove_route)
+        if errors:
             text = "%d topics from %s on are deleted, but a name server that does not respond may keep their routes (%s)"
-            logger.warning(text, len(topics), topics[0], error)
+            logger.warning(text, len(topics), topics[0], errors[0])
 
     async def _ask_masters(self, code: int, body: bytes) -> None:
         """Send the request to each master. Raises `ConnectionLost` before the first request if a broker group has no master."""
