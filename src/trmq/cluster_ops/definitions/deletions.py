@@ -6,7 +6,7 @@ A broker saves its whole metadata before it answers a deletion. So the cost of s
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -69,20 +69,20 @@ class Deletions:
 
         The topics go first, because a repeat of the command would not find those of a deleted group.
         """
-        await self._delete_topics([topic for topic in await self._topics_of_groups() if "+" not in topic])
+        dead_letters = [topic for topic in await self._topics_of_groups() if topic.startswith(DLQ_PREFIX)]
+        # A retry topic needs the permission to delete its group. So with all of them in the list, a protected group keeps its dead letters.
+        await self._delete_topics([*(RETRY_PREFIX + group for group in self._names), *dead_letters])
         await self._ask_masters(RequestCode.DELETE_SUBSCRIPTION_GROUP_LIST, encode_body(DeleteGroupList(list(self._names), True)))
         # A running consumer may have created its retry topic again. And the retry topics of pops, with a `+`, still have routes.
         left = await self._topics_of_groups()
         await self._delete_topics([topic for topic in left if "+" not in topic])
         masters = (await self._internals.every_master(self._cluster)).values()
-        await ask_together([topic for topic in left if "+" in topic], partial(self._delete_pop_retries, masters))
+        of_pops = [topic for topic in left if "+" in topic]
+        await _despite_silence(of_pops, lambda topic: self._internals.delete_pop_retries(topic, masters, self._cluster))
 
     async def _topics_of_groups(self) -> list[str]:
         groups = set(self._names)
         return [topic for topic in await self._admin.topics() if _owner(topic) in groups]
-
-    async def _delete_pop_retries(self, masters: Collection[str], topic: str) -> None:
-        await self._internals.delete_pop_retries(topic, masters, self._cluster)
 
     async def _delete_topics(self, topics: Sequence[str]) -> None:
         """Delete the topics on every master, and then on every name server. A name server that is down causes only a warning."""
@@ -90,24 +90,30 @@ class Deletions:
             return
         await self._ask_masters(RequestCode.DELETE_TOPIC_IN_BROKER_LIST, encode_body(DeleteTopicList(list(topics))))
         only = {} if self._cluster is None else {"clusterName": self._cluster}
-        errors = list[TrmqError]()
-
-        async def remove_route(topic: str) -> None:
-            try:
-                await self._internals.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
-            except NO_ANSWER as error:  # the other name servers must still learn of the further topics
-                errors.append(error)
-
-        await ask_together(topics, remove_route)
-        if errors:
-            text = "%d topics from %s on are deleted, but a name server that does not respond may keep their routes (%s)"
-            logger.warning(text, len(topics), topics[0], errors[0])
+        ask_all = self._internals.name_servers.ask_all
+        await _despite_silence(topics, lambda topic: ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only}))
 
     async def _ask_masters(self, code: int, body: bytes) -> None:
         """Send the request to each master. Raises `ConnectionLost` before the first request if a broker group has no master."""
         ask = partial(self._internals.ask, code=code, body=body, timeout=LIST_S)
         for address in (await self._internals.every_master(self._cluster)).values():
             await self._internals.broker_groups.at_master(address, ask)
+
+
+async def _despite_silence(topics: Sequence[str], remove: Callable[[str], Awaitable[None]]) -> None:
+    """Call `remove` for each deleted topic. A server that does not answer causes one warning, because the others must still be told."""
+    errors = list[TrmqError]()
+
+    async def remove_one(topic: str) -> None:
+        try:
+            await remove(topic)
+        except NO_ANSWER as error:
+            errors.append(error)
+
+    await ask_together(topics, remove_one)
+    if errors:
+        text = "%d topics from %s on are deleted, but a server that does not respond may keep their routes (%s)"
+        logger.warning(text, len(topics), topics[0], errors[0])
 
 
 def _owner(topic: str) -> str | None:

@@ -19,6 +19,8 @@ from trmq.client.admin.resend_locks import ResendLocks
 from trmq.client.admin.shared_lookups import SharedLookups
 from trmq.client.core.instance import Instance
 from trmq.client.core.name_servers import NameServers
+from trmq.cluster_ops.definitions.deletions import Deletions
+from trmq.cluster_ops.definitions.settings import GROUP
 from trmq.errors import ConnectionLost, CorruptRecord
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
@@ -576,3 +578,18 @@ async def test_a_shared_query_searches_the_whole_log_of_another_broker_group(aut
             assert await outcomes(operator, to_origin=True) == [Outcome.RESENT] * 3
         monkeypatch.setattr(Instance, "ask", ask_b)
         assert await outcomes_together(mq) == [Outcome.FAILED if other_group == "is silent" else Outcome.ALREADY_RESENT] * 3
+
+
+async def test_a_group_that_the_user_may_not_delete_keeps_its_dead_letters_in_a_list_of_deletions(autojump_clock):
+    async with running() as lab:
+        lab.crash("a")
+        await lab.start_broker("a", **SECURED)
+        async with lab.connect("admin", credentials=ROOT) as root:
+            await bury(root, 1)
+            await root.admin.delete_topic("%RETRY%G")
+            await root.admin.access.create_user("ops", user("ops").secret_key)
+            await root.admin.access.allow("ops", "Topic:*", "Get", "List", "Delete")
+            async with lab.connect(credentials=user("ops")) as mq:
+                with pytest.raises(trmq.RemoteRefused):
+                    await Deletions(mq, GROUP, ["G"], None).run("G")
+            assert await bodies(root) == [b"0"]
