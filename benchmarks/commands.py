@@ -64,6 +64,8 @@ cluster export
 cluster diff changed.json
 cluster apply changed.json --delete
 ha status
+verify --duration 1
+bench --seconds 1
 config set defaultQueryMaxNum=50
 topic purge orders --yes
 topic delete orders --yes
@@ -71,6 +73,7 @@ group delete billing --yes
 store check store
 store backup store backup
 store restore backup restored
+store forget restored index --yes
 cluster add b --route-seconds 1
 cluster drain b --route-seconds 1
 """.strip().splitlines()
