@@ -47,12 +47,12 @@ async def open_store(
     try:
         for folder in (config.commit_log_path, *FOLDERS):
             if disk.exists(folder) and not disk.is_folder(folder):
-                raise StoreMismatch(f"{folder} in the store is a file where a folder must be: set another storePathRootDir")
+                raise StoreMismatch(f"{folder} in the data directory is a file where a directory must be: set another storePathRootDir")
         for name in disk.names(""):
             if name.startswith("dledger-") and disk.is_folder(name):
                 raise StoreMismatch(
-                    f"{name} in the store is a log of Apache's DLedger, which trmq cannot read: start trmq on an empty store under another "
-                    "brokerName, make the old group read-only, and let consumers drain it"
+                    f"{name} in the data directory is a log of Apache's DLedger, which trmq cannot read: start trmq on an empty data "
+                    "directory under another brokerName, make the old broker group read-only, and let consumers drain it"
                 )
         if drop_log:
             begin_drop(disk)

@@ -328,9 +328,9 @@ class Store(StoreReader):
         """Check that the store takes records, and return their store time. The other records of a group skip these checks, except
         `refuse_writes`: a record that may pass the disk's limit, such as an ack, must not take sends along."""
         if self.closed:
-            raise LogError("the store is closed")
+            raise LogError("the message store is closed")
         if self.follows:
-            raise LogError("the store copies another broker's log and accepts no messages")
+            raise LogError("the message store copies another broker's log and accepts no messages")
         if self.refuse_writes is not None:
             raise DiskFull(self.refuse_writes)
         # An elected master hands over, and its successor must catch up with the whole log. Or it commits a topic's deletion, and all

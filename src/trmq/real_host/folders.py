@@ -35,7 +35,7 @@ class Folders:
             except FileExistsError:
                 continue  # another thread created it first
             except FileNotFoundError as error:  # this file system allows no new folders
-                raise_translated(OSError(errno.EROFS, error.strerror), f"make the folder {folder}", self._root)
+                raise_translated(OSError(errno.EROFS, error.strerror), f"create the directory {folder}", self._root)
             self.unsynced.add(folder)
 
     def sync(self, full: str) -> None:

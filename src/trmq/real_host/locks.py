@@ -126,4 +126,6 @@ def _lock_holder(fd: int) -> int | None:
 
 
 def _locked_message(full: str, holder: str) -> str:
-    return f"{holder} holds the store (lock file {full}): stop it, or set storePathRootDir to another folder"
+    return (
+        f"{holder} holds the lock of the data directory (lock file {full}): stop that broker, or set storePathRootDir to another directory"
+    )

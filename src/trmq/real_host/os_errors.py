@@ -31,15 +31,15 @@ def raise_translated(error: OSError, what: str, root: str) -> NoReturn:
     """
     code = error.errno
     if code in FULL:
-        raise DiskFull(f"no space left to {what}: free some or move the store") from error
+        raise DiskFull(f"no space left to {what}: free some space, or move the data directory") from error
     if code == errno.EIO:
         raise DiskFailed(f"the disk refused to {what}: {error.strerror}") from error
     if code in REFUSED:
-        remedy = f"give this user the right to write in {root}, or set storePathRootDir to another folder"
+        remedy = f"give this user the permission to write in {root}, or set storePathRootDir to another directory"
         raise ConfigError(f"cannot {what}: {error.strerror}; {remedy}") from error
     if code in (errno.ENOTDIR, errno.EISDIR):
-        stands = "a file stands where a folder must be" if code == errno.ENOTDIR else "a folder stands where a file must be"
-        raise ConfigError(f"cannot {what}: {stands}; move it away, or set storePathRootDir to another folder") from error
+        stands = "a file stands where a directory must be" if code == errno.ENOTDIR else "a directory stands where a file must be"
+        raise ConfigError(f"cannot {what}: {stands}; move it away, or set storePathRootDir to another directory") from error
     if code in (errno.EMFILE, errno.ENFILE):
         raise TooManyFiles(f"cannot {what}: too many open files; raise the limit (ulimit -n), now {raise_file_limit()}") from error
     raise error
@@ -54,7 +54,7 @@ def listen_error_message(ip: str, port: int, key: str, error: OSError) -> str:
         return f"port {port} may not be opened by this user: set {key} to a port above 1023"
     # The address comes from this member's entry in a list such as dLegerPeers, not from bindAddress.
     if code == errno.EADDRNOTAVAIL and key.endswith("Peers"):
-        return f"{ip} is not an address of this machine: check {key.removesuffix('Peers')}SelfId, and that member's entry in {key}"
+        return f"{ip} is not an address of this machine: check {key.removesuffix('Peers')}SelfId, and the entry of that id in {key}"
     if code == errno.EADDRNOTAVAIL:
         return f"bindAddress {ip} is not an address of this machine: give one of its own, or 0.0.0.0 for all"
     return f"cannot listen on {ip}:{port}: {error}; change bindAddress or {key}"

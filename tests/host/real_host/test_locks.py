@@ -40,7 +40,7 @@ def test_the_lock_is_one_threads(tmp_path: Path) -> None:
 def test_the_lock_excludes_this_and_other_processes(disk: RealDisk) -> None:
     other = RealDisk(disk.root)
     disk.lock("lock")
-    with pytest.raises(StoreLocked, match=r"this process holds the store.*lock"):
+    with pytest.raises(StoreLocked, match=r"this process holds the lock of the data directory.*lock"):
         other.lock("lock")
     child = (
         "import sys; from trmq.real_host import RealDisk\n"

@@ -236,7 +236,7 @@ async def test_wrong_keys_are_named(autojump_clock, keys, named):
 async def test_a_store_of_apaches_dledger_is_refused(autojump_clock):
     host = World(1).host("a")
     host.disk.open("dledger-n0/data/00000000000000000000").close()
-    with pytest.raises(StoreMismatch, match="dledger-n0 in the store is a log of Apache's DLedger"):
+    with pytest.raises(StoreMismatch, match="dledger-n0 in the data directory is a log of Apache's DLedger"):
         await Broker(host, BrokerConfig(**SMALL)).run()
 
 

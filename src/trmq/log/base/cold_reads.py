@@ -28,7 +28,7 @@ class Unfinished(NotInMemory):
     """A read needs more work than fits into one step of the event loop. `step` does a part, and returns whether it was the last."""
 
     def __init__(self, folder: str, step: Callable[[], bool]) -> None:
-        Exception.__init__(self, f"{folder} is being compared with the log")
+        Exception.__init__(self, f"consume queue {folder} is being compared with the log")
         self._step = step
 
     async def load(self, disk: Disk) -> None:

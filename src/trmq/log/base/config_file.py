@@ -30,7 +30,9 @@ def if_unreadable(path: str) -> str:
 
 def without_table(path: str) -> str:
     """The advice in an error about a table that has no usable file."""
-    return f"{forget_table(path)} to start without it, best as a slave, which copies its master's; or restore a backup"
+    return (
+        f"{forget_table(path)} to start without the file, preferably as a slave, which copies the file from its master; or restore a backup"
+    )
 
 
 def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> bytes | None:
@@ -52,7 +54,7 @@ def load_json_text(disk: Disk, path: str, whole: set[str] | None = None) -> byte
             return without_seal(content)
         damaged = True
     if damaged:
-        raise StoreMismatch(f"{path} in the store is damaged and has no whole .bak: {without_table(path)}")
+        raise StoreMismatch(f"{path} in the data directory is damaged and has no intact .bak: {without_table(path)}")
     return None
 
 

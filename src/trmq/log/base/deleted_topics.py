@@ -39,5 +39,5 @@ def read_deleted_topics(disk: Disk) -> dict[str, int]:
         return {} if text is None else msgspec.json.decode(text, type=DeletedTopicsFile).deleted_topics
     except msgspec.DecodeError as error:
         raise StoreMismatch(
-            f"{PATH} in the store cannot be read: {error}; {forget(PATH)}; recently deleted topics may then return"
+            f"{PATH} in the data directory cannot be read: {error}; {forget(PATH)}; recently deleted topics may then return"
         ) from None

@@ -46,7 +46,7 @@ def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> DiskVer
     if usage > config.disk_warn_ratio:
         limit = f"{config.disk_warn_ratio:.0%} (diskSpaceWarningLevelRatio)"
         remedy = too_small(total, config.segment_size) or "free some space"
-        refuse = f"the disk is {usage:.0%} full, puts are refused above {limit}; {remedy}"
+        refuse = f"the disk is {usage:.0%} full, sends are refused above {limit}; {remedy}"
     if usage > min(config.disk_force_ratio, config.disk_warn_ratio):
         return DiskVerdict(Pressure.FORCE if config.clean_forcibly else Pressure.EXPIRED, refuse)
     if usage > config.disk_max_ratio:
@@ -94,8 +94,8 @@ def too_small(total: int, segment_size: int) -> str:
         return ""
     fitting = 1 << max(20, (total // (2 * SEGMENTS_MIN)).bit_length() - 1)
     return (
-        f"its {total >> 20} MiB are too few for retention, which deletes segments of {segment_size >> 20} MiB: give the store a larger "
-        f"disk, or begin an empty one with mappedFileSizeCommitLog={fitting}"
+        f"the disk's {total >> 20} MiB are too few for retention, which deletes segments of {segment_size >> 20} MiB: move the data "
+        f"directory to a larger disk, or start with an empty data directory and mappedFileSizeCommitLog={fitting}"
     )
 
 

@@ -72,7 +72,7 @@ def check_store(
     facts = report.facts
     facts["clean"] = not disk.exists(ABORT)
     if disk.exists(ABORT):
-        report.add("info", "not-stopped", ABORT, None, "the store was not stopped cleanly, or a broker is running on it")
+        report.add("info", "not-stopped", ABORT, None, "the broker was not stopped cleanly, or is still running on this data directory")
     log = LogCheck(disk, commit_log, report, progress)
     topics = check_config(disk, report)
     check_seals(disk, report)
@@ -110,7 +110,7 @@ class LogCheck:
         self.max_phy = self.min_phy
         self.size = 0
         if not names:
-            report.add("info", "no-log", folder, None, "there are no segments: the store is empty")
+            report.add("info", "no-log", folder, None, "there are no segments: the commit log is empty")
             return
         self.size = self._bases[1] - self._bases[0] if len(names) > 1 else disk.size_of(f"{folder}/{names[0]}")
         for name, base in zip(names, self._bases, strict=True):
@@ -122,10 +122,10 @@ class LogCheck:
                     f"{folder}/{name}",
                     None,
                     f"has {have} bytes where segments have {self.size}",
-                    f"a half-made last segment is removed at the next start; for any other, {NEW_COPY}",
+                    f"an incomplete last segment is removed at the next start; for any other segment, {NEW_COPY}",
                 )
             if self.size and (base - self.min_phy) % self.size:
-                report.add("error", "segment-name", f"{folder}/{name}", None, f"the name is no multiple of the segment size {self.size}")
+                report.add("error", "segment-name", f"{folder}/{name}", None, f"the name is not a multiple of the segment size {self.size}")
         for before, after in pairwise(self._bases):
             if after != before + self.size:
                 hole = f"the log has a hole: {before + self.size} to {after}"

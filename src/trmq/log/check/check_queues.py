@@ -209,7 +209,7 @@ class QueueCheck:
         """Report that the unit of queue offset `number` differs from its record."""
         path = queue.files.path(number)
         at = number % queue.files.per_file * UNIT_SIZE
-        problem = f"unit {number} is (offset, size, tags) {have}, the record is {want}"
+        problem = f"entry {number} has (offset, size, tags) {have}, but its record has {want}"
         self._report.add("error", "queue-unit", path, at, problem, REMEDY)
 
     def _missing(self, queue: _Queue, unit: int) -> None:
@@ -225,14 +225,14 @@ class QueueCheck:
             problem = "records of a topic that does not exist any more are still in the log"
             self._report.add("info", "deleted-topic", files.folder, None, problem)
         elif self._clean:
-            self._report.add("error", "queue-missing", files.folder, None, f"the unit of queue offset {unit} is missing", REMEDY)
+            self._report.add("error", "queue-missing", files.folder, None, f"the entry for queue offset {unit} is missing", REMEDY)
         else:
             self._report.add(
                 "info",
                 "queue-behind",
                 files.folder,
                 None,
-                f"units from queue offset {unit} on are not written yet",
+                f"entries from queue offset {unit} on are not written yet",
                 "the next start builds them",
             )
 
@@ -272,7 +272,7 @@ class QueueCheck:
                 return
             at = unit % files.per_file * UNIT_SIZE
             if phy >= max_phy and not self._clean:
-                problem = f"unit {unit} points beyond the end of the log"
+                problem = f"entry {unit} points beyond the end of the log"
                 self._report.add("info", "queue-ahead", files.path(unit), at, problem, "recovery cuts it off")
             else:
                 self._report.add(
@@ -280,6 +280,6 @@ class QueueCheck:
                     "queue-phantom",
                     files.path(unit),
                     at,
-                    f"unit {unit} points to log offset {phy}, where no record of this queue is",
+                    f"entry {unit} points to log offset {phy}, where no record of this queue is",
                     REMEDY,
                 )

@@ -11,7 +11,7 @@ from trmq.log.base.inventory import SMALL_FILES, State, is_interrupted, read_lis
 from trmq.log.check.report import CheckReport
 from trmq.runtime.durable_file import read_file
 
-MENDED = "start the broker beside another one of its group, and it mends the file"
+MENDED = "start the broker while another broker of its group runs, and it repairs the file"
 EDITED = "if nobody has edited it, check the disk"
 
 

@@ -97,7 +97,7 @@ class Blocks:
         self._checked.check(start, start + size)
         found = self._checked.run(start, size)
         if len(found) != size or self._checked.record(start) is None:
-            raise CorruptRecord(f"a queue unit points to {size} bytes at {start}, which are no record; run `trmq store check`")
+            raise CorruptRecord(f"a consume queue entry points to {size} bytes at {start}, which are not a record; run `trmq store check`")
         if placeholders := placeholders_in(found):
             raise GivenUp(start + placeholders[0].start)
         return found
@@ -143,7 +143,9 @@ class Blocks:
                 missing.ahead = self._after(start, starts, sizes)
                 raise
             if view is None:
-                raise CorruptRecord(f"a queue unit points to {size} bytes at {start} but the log ends at {log_end}; run `trmq store check`")
+                raise CorruptRecord(
+                    f"a consume queue entry points to {size} bytes at {start} but the log ends at {log_end}; run `trmq store check`"
+                )
             found.append(view)
         return found
 

@@ -169,9 +169,9 @@ def _may_be_first(segment: Segment, proven: int | None) -> bool:
     # No power cut removes a file with durable bytes. So this log was copied here, and it may be the only copy: do not remove it.
     if proven and segment.base > proven:
         raise CorruptRecord(
-            f"{segment.path} is the first file of the log, which reached {proven} when this store was last used: {NEW_COPY}; "
-            "if the log was copied from another broker, run `trmq store forget STORE trmq/checkpoint consumequeue`, because these "
-            "were made for the former one"
+            f"{segment.path} is the first file of the log, which reached offset {proven} when this data directory was last used: "
+            f"{NEW_COPY}; if the log was copied from another broker, run `trmq store forget STORE trmq/checkpoint consumequeue`, because "
+            "these files were made for the former log"
         )
     return proven is None or segment.base <= proven
 
@@ -199,8 +199,8 @@ def _wrong_size(segment: Segment, size: int, *, size_known: bool) -> Exception:
     if size_known and size < segment.size:
         return CorruptRecord(f"{segment.path} has {size} bytes where segments have {segment.size}: it was cut off; {COPY_OR_GIVE_UP}")
     return StoreMismatch(
-        f"{segment.path} has {size} bytes but mappedFileSizeCommitLog is {segment.size}; set mappedFileSizeCommitLog={size} "
-        "(the size this store was made with), or restore a backup"
+        f"{segment.path} has {size} bytes but mappedFileSizeCommitLog is {segment.size}; set mappedFileSizeCommitLog={size} (the size "
+        "this data directory was made with), or restore a backup"
     )
 
 

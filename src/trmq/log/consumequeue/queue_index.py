@@ -44,7 +44,7 @@ class LostUnit(Unreadable):
     """A unit in the middle of a queue reads as zeros, and the log has no record for it. Without this error it would look expired."""
 
     def __init__(self, folder: str, offset: int) -> None:
-        super().__init__(f"queue {folder}: its file holds zeros in place of unit {offset}; run `trmq store check`")
+        super().__init__(f"queue {folder}: its file contains zeros in place of entry {offset}; run `trmq store check`")
 
 
 class Keeper(Protocol):
@@ -170,7 +170,7 @@ class QueueIndex:
             if self.stored_from == self.max_offset:
                 return None  # nothing below is retained: a queue may start in the middle
             raise CorruptIndex(
-                f"queue {self.folder}: unit {queue_offset} (log offset {phy}) would leave a gap after unit {self.max_offset - 1}"
+                f"queue {self.folder}: entry {queue_offset} (log offset {phy}) would leave a gap after entry {self.max_offset - 1}"
             )
         # The queue begins after this record, so there is no unit to compare it with.
         if queue_offset < self.stored_from and not behind:
@@ -180,7 +180,7 @@ class QueueIndex:
         if there >= phy:
             return there == phy
         raise CorruptIndex(
-            f"queue {self.folder}: unit {queue_offset} points to log offset {there}, but the record with that queue offset is at {phy}"
+            f"queue {self.folder}: entry {queue_offset} points to log offset {there}, but the record with that queue offset is at {phy}"
         )
 
     def _restart(self, queue_offset: int) -> None:
@@ -685,8 +685,8 @@ class QueueIndex:
             # a crash may leave a shorter file, half truncated or half created: the scan ends in it
             if position % self._file_size or size > self._file_size:
                 raise StoreMismatch(
-                    f"{path} has {size} bytes where queue files of {self._file_size} are configured; "
-                    f"set mappedFileSizeConsumeQueue to the size this store was written with"
+                    f"{path} has {size} bytes where queue files of {self._file_size} are configured; set mappedFileSizeConsumeQueue to "
+                    "the size this data directory was written with"
                 )
             starts.append(position // UNIT_SIZE)
         return starts

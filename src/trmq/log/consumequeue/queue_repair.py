@@ -107,7 +107,7 @@ class QueueRepair:
     def _search_units(self, queue: QueueIndex, block: int, units: bytes, *, is_certain: bool) -> None:
         first, end = (block, block + len(units) // UNIT_SIZE) if any(units) else queue.zeros_around(block)
         search = UnitSearch(self._source, queue, first, end, self._floor(queue))
-        self._begin(search, f"its units from queue offset {first} on are damaged" if is_certain else None)
+        self._begin(search, f"its entries from queue offset {first} on are damaged" if is_certain else None)
 
     # --- ends
 
@@ -173,7 +173,7 @@ class QueueRepair:
             self._note(queue, str(error), is_lasting=True)
             raise
         if search.finish() and queue.folder not in self.report.findings:
-            self._note(queue, "some units do not match their CRC")
+            self._note(queue, "some entries do not match their CRC")
         self.report.note_repaired(queue.folder, "from the log")
         self.cancel(queue.key)
         return True
@@ -181,7 +181,7 @@ class QueueRepair:
     def _run(self, queue: QueueIndex, step: Callable[[], bool]) -> None:
         """Repeat `step` until it returns True. With `Disk.memory_only`, leave all but the first to the load of an `Unfinished`."""
         if self._is_closed:
-            raise LogError("the store is closed")
+            raise LogError("the message store is closed")
         try:
             while not step():
                 if self._disk.memory_only:

@@ -34,7 +34,7 @@ def read_starts(disk: Disk, min_phy: int) -> Starts:
     try:
         rows = msgspec.json.decode(zlib.decompress(content), type=list[tuple[str, int, int]])
     except (zlib.error, msgspec.DecodeError) as error:
-        raise StoreMismatch(f"{path} in the store cannot be read ({error}): {NEW_COPY}") from None
+        raise StoreMismatch(f"{path} in the data directory cannot be read ({error}): {NEW_COPY}") from None
     return {(topic, queue_id): offset for topic, queue_id, offset in rows}
 
 

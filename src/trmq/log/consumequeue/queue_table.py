@@ -147,7 +147,10 @@ class QueueIndexSet:
 
         The queue may begin later only if its first unit has expired since. It may end later only with units of later records.
         """
-        held = f"its files hold queue offsets {queue.stored_from} to {queue.max_offset} (exclusive), but held {row.first} to {row.end}"
+        held = (
+            f"its files contain queue offsets {queue.stored_from} to {queue.max_offset} (exclusive), but earlier contained {row.first} to "
+            f"{row.end}"
+        )
         begins_later = row.first < min(queue.stored_from, row.end)
         if begins_later and (self.min_phy == row.min_phy or int.from_bytes(queue.unchecked(queue.stored_from, 1)[:8]) >= self.min_phy):
             queue.forget()  # so the repair keeps no unit, and begins at the log's start
@@ -173,7 +176,7 @@ class QueueIndexSet:
         """Raise `CorruptIndex` if the last unit is wrong. The queue would take later records for ones that it has already."""
         is_sound = queue.end_phy <= self.recovered_end if self.repair is None else self.repair.has_sound_end(queue)
         if not is_sound:
-            raise CorruptIndex(f"its last unit, {queue.max_offset - 1}, is damaged")
+            raise CorruptIndex(f"its last entry, {queue.max_offset - 1}, is damaged")
 
     def unknown(self) -> list[tuple[str, int]]:
         """The queues for which `ends` is missing or out of date until `correct_min` is called."""
@@ -258,7 +261,7 @@ class QueueIndexSet:
         units = queue.block(block)
         has_hole = valid_prefix(units) * UNIT_SIZE < len(units) and block >= queue.stored_from
         if has_hole or (queue.checks.sound_count(block, units) is None and not _ascend(units)):
-            raise CorruptIndex(f"queue {queue.folder}: its units from queue offset {block} on are damaged")
+            raise CorruptIndex(f"queue {queue.folder}: its entries from queue offset {block} on are damaged")
         return units[: (end - block) * UNIT_SIZE]
 
     def on_cut(self, queue: QueueIndex, end: int) -> None:

@@ -310,7 +310,10 @@ class Cleaner:
         behind = self._store.flushed - durable
         if behind <= UNINDEXED_BYTES_MAX:
             return None
-        return f"queues and key index find no room for the last {behind >> 20} MiB of the log: {why}; free some space for them"
+        return (
+            f"the disk has no room for the consume queues and the key index for the last {behind >> 20} MiB of the log: {why}; free some "
+            "space for them"
+        )
 
     async def _unneeded(self) -> int:
         """How many of the oldest segments no slave or waiting message needs (`RetentionPolicy.needs`)."""

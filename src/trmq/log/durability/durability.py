@@ -92,7 +92,7 @@ class Durability:
 
     def raise_if_failed(self) -> None:
         if self.failure is not None:
-            raise self.failure("an earlier flush or truncation failed, so the store writes nothing more; start the broker again")
+            raise self.failure("an earlier flush or truncation failed, so the message store writes nothing more; start the broker again")
 
     # --- flush
 
@@ -237,7 +237,9 @@ class Durability:
         assert self.store.follower is None
         assert self.store.flushed == self.store.log.next_phy
         if not self.store.min_phy <= at <= self.store.max_phy:
-            raise OffsetOutOfRange(f"the log holds {self.store.min_phy} to {self.store.max_phy} and cannot be truncated at {at}")
+            raise OffsetOutOfRange(
+                f"the log contains the offsets {self.store.min_phy} to {self.store.max_phy} and cannot be truncated at {at}"
+            )
         if at == self.store.max_phy:
             return
         self.truncating = True
@@ -339,7 +341,7 @@ class Truncation:
             raise
         if damage is not None:
             self._durability.failure = ReopenNeeded
-            raise ReopenNeeded(f"the store must be opened again after the truncation at {self._at}: {damage}")
+            raise ReopenNeeded(f"the message store must be opened again after the truncation at {self._at}: {damage}")
         # Appends stay refused if copied records below `at` are not dispatched yet.
         store.follows = store.confirm < self._at
 

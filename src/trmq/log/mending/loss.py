@@ -33,7 +33,7 @@ FILLER_BYTES = 256 << 10
 QUEUES_NAMED = 3
 CONSEQUENCES = {
     COMPACTED_TOPIC: "a compaction topic loses messages of its snapshot, or the whole snapshot of a queue",
-    MEMBER_TOPIC_PREFIX: "a member that has not applied them misses changes of topics, groups, users, offsets or locks, also deletions",
+    MEMBER_TOPIC_PREFIX: "a broker that has not applied them misses changes of topics, groups, users, offsets or locks, also deletions",
     REVIVE_TOPIC_PREFIX: "leases and acks are forgotten, so popped messages may be delivered again",
 }
 """What the loss of records means, by the beginning of the name of the broker's own topic."""
@@ -160,6 +160,6 @@ def _slots(run: LostRun) -> Iterator[Slot]:
 
 def _misfit(phy: int) -> CorruptRecord:
     return CorruptRecord(
-        f"the queues do not fit the damaged records at log offset {phy}, so they are damaged too: stop the broker, run "
-        "`trmq store forget STORE consumequeue`, and then `trmq store give-up STORE`"
+        f"the consume queues do not match the damaged records at log offset {phy}, so they are damaged too: stop the broker, run `trmq "
+        "store forget STORE consumequeue`, and then `trmq store give-up STORE`"
     )

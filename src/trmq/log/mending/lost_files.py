@@ -24,7 +24,7 @@ from trmq.runtime.durable_file import Replacement
 
 logger = logging.getLogger("trmq.broker")
 
-DELETED_BY_HAND = "%s was not deleted by retention, and no member of the broker group has it: its messages are gone"
+DELETED_BY_HAND = "%s was not deleted by retention, and no other broker of the group has it: its messages are gone"
 
 
 def _bases(disk: Disk, folder: str) -> set[int]:

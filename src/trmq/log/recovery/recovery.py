@@ -193,7 +193,7 @@ class Recovery(Slices):
         there = self.marks.flushed or disk.names(config.commit_log_path)  # an empty store may change its size, as a new slave must
         if there and self.marks.segment_size not in (0, config.segment_size):
             raise StoreMismatch(
-                f"this store was written with segments of {self.marks.segment_size} bytes but mappedFileSizeCommitLog is "
+                f"this data directory was written with segments of {self.marks.segment_size} bytes but mappedFileSizeCommitLog is "
                 f"{config.segment_size}; set mappedFileSizeCommitLog={self.marks.segment_size}"
             )
 
@@ -218,8 +218,8 @@ class Recovery(Slices):
             whole = True
         if size > wanted or whole:
             raise StoreMismatch(
-                f"{path} has {size} bytes but mappedFileSizeConsumeQueue is {wanted}; set mappedFileSizeConsumeQueue={size}, the size this "
-                "store was written with"
+                f"{path} has {size} bytes but mappedFileSizeConsumeQueue is {wanted}; set mappedFileSizeConsumeQueue={size}, the size "
+                "this data directory was written with"
             )
 
     def _known_ends(self) -> Ends:
@@ -251,8 +251,9 @@ class Recovery(Slices):
         """Finish a store whose log has no segment. Raises `StoreMismatch` if the store has had messages."""
         if self.marks.flushed or self.indexes.keys():
             raise StoreMismatch(
-                f"{self.config.commit_log_path}/ holds no segment but {QUEUE_FOLDER}/ or the checkpoint shows that there were messages; "
-                f"mount the log's disk, restore a backup, or start with an empty store (queue offsets would begin at 0 again)"
+                f"{self.config.commit_log_path}/ contains no segment but {QUEUE_FOLDER}/ or the checkpoint shows that there were "
+                "messages; mount the log's disk, restore a backup, or start with an empty data directory (queue offsets would begin at 0 "
+                "again)"
             )
         if self.index is not None:
             self.index.truncate(0)  # a power cut may have removed the first segment but not its keys
@@ -274,7 +275,9 @@ class Recovery(Slices):
         """
         last = self.log.segments[-1]
         if end > last.end or end < self.log.min_phy:
-            raise CorruptRecord(f"{last.path}: the log ends at {last.end} but bytes up to {end} were proven durable; {COPY_OR_GIVE_UP}")
+            raise CorruptRecord(
+                f"{last.path}: the log ends at {last.end} but bytes up to {end} had been flushed to the disk; {COPY_OR_GIVE_UP}"
+            )
         segment = self.log.segment_at(end)
         return segment is None or not any(segment.file.read_at(end - segment.base, 8))
 
@@ -440,8 +443,8 @@ class Recovery(Slices):
                 queue.begin_at(high)
             else:
                 raise CorruptRecord(
-                    f"queue {queue.folder}: the log holds its messages up to queue offset {queue.max_offset} (exclusive) but it reached "
-                    f"{high} when the store was closed; run `trmq store check`; {NEW_COPY}"
+                    f"queue {queue.folder}: the log contains its messages up to queue offset {queue.max_offset} (exclusive) but the queue "
+                    f"reached {high} when the message store was closed; run `trmq store check`; {NEW_COPY}"
                 )
 
     def _start_points(self) -> tuple[int, int]:
@@ -526,9 +529,9 @@ class Recovery(Slices):
         end = scan.end
         segment = log.segment_at(end) or log.segments[-1]
         where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
-        remedy = f"so nothing is cut away; run `trmq store check`; {NEW_COPY if self.foreign else COPY_OR_GIVE_UP}"
+        remedy = f"so the log is not truncated; run `trmq store check`; {NEW_COPY if self.foreign else COPY_OR_GIVE_UP}"
         if not self.foreign and end < self.marks.flushed:
-            text = f"{where}; everything below log offset {self.marks.flushed} was proven durable, {remedy}"
+            text = f"{where}; everything below log offset {self.marks.flushed} had been flushed to the disk, {remedy}"
             raise DamagedLog(text, end, self.marks.flushed)
         if self.foreign and end != self.ends_at and (found := good_after(log, end, self.checkpoints.apache.log_ms)) is not None:
             later = log.segment_at(found)

@@ -82,7 +82,7 @@ async def test_a_damaged_queue_is_repaired_at_its_first_use(
         assert service.report.how == "clean"
         assert everything(service) == content()
         assert put(service, "A", 0, b"next").queue_offset == 12
-    assert f"consumequeue/A/0: its files hold queue offsets {numbers} (exclusive), but held 0 to 12" in caplog.text
+    assert f"consumequeue/A/0: its files contain queue offsets {numbers} (exclusive), but earlier contained 0 to 12" in caplog.text
 
 
 @pytest.mark.parametrize("folder", ["consumequeue/A/0", "consumequeue/A", "consumequeue"])

@@ -103,7 +103,7 @@ def test_a_gap_is_refused_and_shifts_nothing():
 def test_another_record_at_a_built_unit_is_refused():
     queue = queue_on(SimDisk())
     fill(queue, 0, 3)
-    with pytest.raises(CorruptIndex, match="unit 1 points to log offset 100"):
+    with pytest.raises(CorruptIndex, match="entry 1 points to log offset 100"):
         queue.append(1, 150, 100, 0)
 
 

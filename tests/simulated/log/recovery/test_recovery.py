@@ -167,7 +167,7 @@ async def test_one_lost_queue_is_noticed_when_it_is_written_to(autojump_clock: o
 async def test_an_empty_log_beside_queues_is_refused(autojump_clock: object) -> None:
     machine, _ = await filled(close=True)
     machine.disk.remove(LOG)
-    with pytest.raises(StoreMismatch, match="holds no segment"):
+    with pytest.raises(StoreMismatch, match="contains no segment"):
         await open_store(machine, WIDE)  # type: ignore[arg-type]
 
 
