@@ -119,7 +119,9 @@ class BrokerRequests:
         elif command.code == RequestCode.CONSUME_MESSAGE_DIRECTLY:
             session.background.start(_post(conn, command, self._consume_directly(telemetry, conn.states[LinkState].broker, command)))
         elif not command.is_oneway:
-            return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark="this client uses gRPC, and cannot be asked so")
+            return encode_response(
+                command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, remark="this client uses gRPC, and does not support this request"
+            )
         return None
 
     def take_answer(self, command: pb.TelemetryCommand) -> None:
@@ -179,7 +181,7 @@ class BrokerRequests:
         asked = pb.TelemetryCommand(status=OK)
         asked.print_thread_stack_trace_command.nonce = nonce = next(self._nonces)
         if (answer := (yield from self._ask(telemetry, asked, nonce, STACK_S))) is None:
-            return f"the client has sent no stack within {STACK_S:g} s; those for Python and Rust never do"
+            return f"the client has sent no stack trace within {STACK_S:g} s; Apache's gRPC clients for Python and Rust never send one"
         return answer.thread_stack_trace.thread_stack_trace
 
     def _consume_directly(self, telemetry: Call | None, broker: str, command: Command) -> Flow[bytes]:
@@ -193,10 +195,13 @@ class BrokerRequests:
         asked.verify_message_command.nonce = nonce = next(self._nonces)
         yield from self._fill(asked.verify_message_command.message, found[0], found[0].full_topic, telemetry, "Sub")
         if (answer := (yield from self._ask(telemetry, asked, nonce, DIRECT_S))) is None:
-            remark = f"the client has not answered within {DIRECT_S:g} s: its listener may be slow; those for Python and Rust never do"
+            remark = (
+                f"the client has not answered within {DIRECT_S:g} s: its listener may be slow; Apache's gRPC clients for Python and Rust "
+                "never answer"
+            )
             raise RemoteProtocolError(remark, ResponseCode.CONSUME_MSG_TIMEOUT)
         if (result := _RESULTS.get(answer.status.code)) is None:
-            remark = f"the client takes no direct delivery (code {answer.status.code}): choose a push consumer for Java, C# or C++"
+            remark = f"the client accepts no direct delivery (code {answer.status.code}): choose a push consumer for Java, C# or C++"
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
         spent_ms = int((trio.current_time() - began) * 1000)
         body = encode_body(ConsumeMessageDirectlyResult(result, self.orderly, spent_time_mills=spent_ms))

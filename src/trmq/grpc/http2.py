@@ -455,7 +455,7 @@ class Channel:
             if len(timeout) < 20 and digits.isdigit() and timeout[-1] in _UNITS:
                 call.deadline = self.now + int(digits) * _UNITS[timeout[-1]]
             else:
-                call.fail(GrpcStatus.INTERNAL, "grpc-timeout is no time: give digits and one of the units H M S m u n")
+                call.fail(GrpcStatus.INTERNAL, "grpc-timeout is not a valid duration: give digits and one of the units H M S m u n")
         return call
 
     def _take_data(self, call: Call, data: bytes | bytearray, ends: bool) -> None:
@@ -482,7 +482,7 @@ class Channel:
                 call.fail(GrpcStatus.UNIMPLEMENTED, "the call has a second request: send one for each call")
             elif self.requests >= 2 * STREAMS_MAX:
                 # The work of a cancelled call goes on. So the limit of streams alone does not bound the work of a client that cancels.
-                call.fail(GrpcStatus.RESOURCE_EXHAUSTED, f"{self.requests} requests of this connection are in work: try again later")
+                call.fail(GrpcStatus.RESOURCE_EXHAUSTED, f"{self.requests} requests of this connection are in progress: try again later")
             elif end > length:
                 break
             else:

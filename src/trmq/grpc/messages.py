@@ -91,7 +91,9 @@ def checked_id(message_id: str) -> str:
 def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) -> dict[str, str]:
     """Check a message's user properties, tag and keys, and return them as properties of a record. Raises `Refused`."""
     if len(given) > PROPERTIES_MAX or len(keys) > KEYS_MAX:
-        raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have {PROPERTIES_MAX} properties and {KEYS_MAX} keys: give fewer")
+        raise Refused(
+            Code.MESSAGE_PROPERTIES_TOO_LARGE, f"a message may have at most {PROPERTIES_MAX} properties and {KEYS_MAX} keys: give fewer"
+        )
     found = {name: given[name] for name in sorted(given)}
     keys = list(filter(None, keys))
     text = "".join((*found, *found.values(), tag, *keys))
@@ -99,14 +101,14 @@ def _user_properties(given: Mapping[str, str], tag: str, keys: Sequence[str]) ->
         raise Refused(Code.MESSAGE_PROPERTIES_TOO_LARGE, f"properties, tag and keys have {size} bytes: give at most {PROPERTY_BYTES_MAX}")
     if not SYSTEM.isdisjoint(found):
         if reserved := SYSTEM.intersection(found) - _TOLERATED:
-            raise Refused(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, f"the property {min(reserved)} is RocketMQ's: rename yours")
+            raise Refused(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, f"the property {min(reserved)} is reserved by RocketMQ: rename yours")
         found = {name: value for name, value in found.items() if name not in _TOLERATED}
     if "|" in tag:
         raise Refused(Code.ILLEGAL_MESSAGE_TAG, f"the tag {tag[:40]!r} has a |, which separates tags in a filter: leave it out")
     if tag:
         found[names.TAGS] = _check_text(tag, Code.ILLEGAL_MESSAGE_TAG, "the tag")
     if keys:
-        found[names.KEYS] = " ".join([_check_text(key, Code.ILLEGAL_MESSAGE_KEY, "the key") for key in keys])
+        found[names.KEYS] = " ".join([_check_text(key, Code.ILLEGAL_MESSAGE_KEY, "the message key") for key in keys])
     if _has_control(text):
         raise Refused(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, "a property has a control character: give printable names and values")
     return found

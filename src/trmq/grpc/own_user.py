@@ -13,8 +13,8 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.signature import NOT_AUTHENTICATED
 
 NOT_ACCEPTED = (
-    "a broker does not accept the proxy: give both the same innerClientAuthenticationCredentials, "
-    "or give a proxy beside an application (proxyBesideApplication) the accessKey and secretKey of that application"
+    "a broker does not accept the proxy: give both the same innerClientAuthenticationCredentials, or give a sidecar proxy "
+    "(proxyBesideApplication) the accessKey and secretKey of its application"
 )
 
 

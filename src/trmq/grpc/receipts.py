@@ -30,7 +30,9 @@ class Receipt(NamedTuple):
             handle = Handle(int(start), int(pop_ms), int(invisible_ms), int(revive_qid), flag, broker, int(queue_id), int(offset))
             return cls(handle, int(phy), *lite)
         except ValueError:
-            raise Refused(Code.INVALID_RECEIPT_HANDLE, f"{text[:80]!r} is no receipt handle: give that of the received message") from None
+            raise Refused(
+                Code.INVALID_RECEIPT_HANDLE, f"{text[:80]!r} is not a receipt handle: use the handle of the received message"
+            ) from None
 
 
 class TransactionId(NamedTuple):
@@ -49,4 +51,6 @@ class TransactionId(NamedTuple):
             queue_offset, phy_offset, broker = text[:CHARS_MAX].split(":", 2)
             return cls(int(queue_offset), int(phy_offset), broker)
         except ValueError:
-            raise Refused(Code.INVALID_TRANSACTION_ID, f"{text[:80]!r} is no transaction id: give that of the send's response") from None
+            raise Refused(
+                Code.INVALID_TRANSACTION_ID, f"{text[:80]!r} is not a transaction id: use the id from the send's response"
+            ) from None

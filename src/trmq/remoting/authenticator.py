@@ -91,7 +91,7 @@ class Authenticator:
         proofs.password = password
         if is_stamped(values, command.body):
             if not proofs.take(command.code, fields, values):
-                return f"it repeats or alters a request of {name}"
+                return f"it is a replayed or altered request of {name}"
         elif self._needs_stamp:
             return "it has no nonce (signatureNonceRequired)"
         fields[SIGNATURE] = CHECKED

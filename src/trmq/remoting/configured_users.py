@@ -73,7 +73,10 @@ class ConfiguredUsers:
         self._refused += 1
         if (now := trio.current_time()) >= self._quiet_until:
             self._quiet_until = now + QUIET_S
-            text = "port %d refuses request %d from %s (%d so far), because %s: servers sign with innerClientAuthenticationCredentials"
+            text = (
+                "port %d refuses a request with code %d from %s (%d refused so far). Reason: %s. Servers must sign their requests with "
+                "innerClientAuthenticationCredentials"
+            )
             log.warning(text, conn.local[1], command.code, conn.peer[0], self._refused, reason)
 
 

@@ -34,7 +34,7 @@ from trmq.wire.signature import Signer
 
 T = TypeVar("T")
 log = logging.getLogger("trmq.remoting")
-OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and its buffers are the oldest"
+OVER_BUDGET = "incomplete requests and unread answers of all connections exceed %d bytes, and this connection's buffers are the oldest"
 CHUNK_BYTES = 256 * 1024
 """Frames are joined into writes of about this size; a larger frame is written by itself, not copied again."""
 OPAQUE_MAX = 0x7FFFFFFF
@@ -449,7 +449,7 @@ class Connection:
         """Close the connection and log `reason`. Frames that the transport does not take at once are lost."""
         if self.closed or self.reason:
             return
-        log.log(level, "closing the connection from %s to %s: %s", self._peer_text, self.local[1], reason)
+        log.log(level, "closing the connection from %s to port %s: %s", self._peer_text, self.local[1], reason)
         self._break(reason)
 
     async def interrupt(self) -> None:

@@ -81,7 +81,10 @@ class Admission:
 
         when_proxied(stream, take_ends)
         for silent in budget.enter(conn):
-            silent.close_soon(f"there are {budget.connections_max} connections, the limit, and it has sent no request or shown no user")
+            silent.close_soon(
+                f"there are {budget.connections_max} connections, the limit, and this connection has sent no request or has not "
+                "authenticated"
+            )
         return conn
 
 

@@ -96,7 +96,11 @@ class BrokerRequests:
         """Note the generation of a registering broker of group `name`, and hide the group's members of earlier generations."""
         registry = self._registry
         if generation > registry.fencing.generation(name):
-            log.warning("broker group %s has had a forced switch: only its brokers of generation %d get clients", name, generation)
+            log.warning(
+                "broker group %s has had a forced switch: the routes now contain only its brokers that know of this switch (generation %d)",
+                name,
+                generation,
+            )
             self._configuration.begin_generation(name, generation)
         pace = Pace()
         while (live := registry.outdated_member(name)) is not None:
@@ -176,7 +180,10 @@ class BrokerRequests:
         header = command.header(headers.UnregisterBroker)
         member = _member(header)
         if not member.address and headers.VIA_PROXY in command.ext and self._registry.fencing.generation(member.broker_name):
-            remark = "the proxy's clients cannot retire a group that has had a forced switch: give the addresses of the name servers"
+            remark = (
+                "a broker group that has had a forced switch cannot be retired through a proxy: give the command the addresses of the "
+                "name servers"
+            )
             return encode_response(command, ResponseCode.NO_PERMISSION, remark=remark)
         if not member.address and self._registry.down.pop(member.broker_name, None) is not None:
             self._configuration.retire(member.broker_name)

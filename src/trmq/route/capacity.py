@@ -48,7 +48,7 @@ def usages(registry: Registry) -> list[Usage]:
 def topic_refusal(registry: Registry, topic: str, brokers: Iterable[str] = ()) -> str | None:
     """The reason to refuse `topic` on these brokers, or None if there is room."""
     if len(topic) > NAME_CHARS_MAX:
-        return f"a topic's name may have {NAME_CHARS_MAX} characters, this one has {len(topic)}"
+        return f"a topic's name may have at most {NAME_CHARS_MAX} characters, this one has {len(topic)}"
     known = registry.statistics()
     new = [name_bytes(topic, name) for name in set(brokers).difference(registry.queues.topics.get(topic, ()))]
     topics = known.topics if topic in registry.queues.topics else known.topics + 1
@@ -81,9 +81,9 @@ def _size_refusal(member: BrokerMember, besides: list[str], body: TopicConfigSer
     own = (member.cluster, member.broker_name, member.address, *besides)
     longest = max((*own, *topics, *mappings), key=len)
     if len(longest) > NAME_CHARS_MAX:
-        return f"a name or address may have {NAME_CHARS_MAX} characters, {longest[:40]}... has {len(longest)}"
+        return f"a name or address may have at most {NAME_CHARS_MAX} characters, {longest[:40]}... has {len(longest)}"
     if len(msgspec.json.encode(own)) > OWN_BYTES_MAX:
-        return f"a broker's cluster, name, zone and addresses may have {OWN_BYTES_MAX} bytes together"
+        return f"a broker's cluster, name, zone and addresses may have at most {OWN_BYTES_MAX} bytes together"
     for name, one in topics.items():
         numbers = one.read_queue_nums, one.write_queue_nums, one.perm, one.topic_sys_flag
         if min(numbers) < -(1 << 31) or max(numbers) >= 1 << 31:
@@ -96,7 +96,7 @@ def _broker_refusal(registry: Registry, known: RegistryStatistics, member: Broke
     if known.brokers >= BROKERS_MAX and registry.known_version(member.cluster, member.address) is None:
         return f"this name server knows {known.brokers} brokers, the limit"
     if registry.has_members(member.broker_name, MEMBERS_MAX) and registry.known_version(member.cluster, member.address) is None:
-        return f"broker group {member.broker_name} has {MEMBERS_MAX} members, the limit"
+        return f"broker group {member.broker_name} has {MEMBERS_MAX} brokers, the limit"
     used_bytes = sum(registry.groups_bytes.values()) + registry.fencing.hidden_bytes
     if used_bytes >= GROUPS_BYTES_MAX and not _adds_little(registry, member, besides):
         return f"the names and addresses of the brokers that this name server knows take {GROUPS_BYTES_MAX} bytes, the limit"
@@ -113,7 +113,7 @@ def _topics_refusal(registry: Registry, known: RegistryStatistics, member: Broke
     if known.mappings + sum(member.broker_name not in registry.queues.mappings.get(name, ()) for name in mappings) > MAPPINGS_MAX:
         return f"this name server knows {known.mappings} static topics and has no room for more"
     if any(len(brokers := registry.queues.mappings.get(name, ())) >= SPREAD_MAX and member.broker_name not in brokers for name in mappings):
-        return f"a static topic may be spread over {SPREAD_MAX} brokers"
+        return f"a static topic may be spread over at most {SPREAD_MAX} brokers"
     return _names_refusal(registry, sum(new))
 
 

@@ -89,8 +89,8 @@ class ConfigRequests:
                 return
         self._disk.rename(path, path + DAMAGED_ENDING)
         log.warning(
-            "%s is damaged, and is kept as %s: this name server starts without it, as on a replaced machine; "
-            "check the disk, and repeat any change of keys that you have made at the name servers",
+            "%s is damaged, and is kept as %s: this name server starts without it, as on a replaced machine; check the disk, and repeat "
+            "any change of settings or of the KV configuration that you have made at the name servers",
             path,
             path + DAMAGED_ENDING,
         )
@@ -111,7 +111,9 @@ class ConfigRequests:
         try:
             self.kv.put(GENERATIONS, name, str(generation))
         except RemoteProtocolError as error:
-            log.warning("a restart would forget the forced switch of %s, because %s: delete unused keys", name, error)
+            log.warning(
+                "a restart would forget the forced switch of %s, because %s: delete unused entries of the KV configuration", name, error
+            )
         self._roster_changed.set()
 
     def enrol(self, name: str, cluster: str, *, has_new_master: bool) -> None:

@@ -133,7 +133,11 @@ class ControllerClient:
             for address in nodes:
                 nursery.start_soon(ask, address)
         if not found and not named:
-            what = f"answers: {failed[nodes[0]]}" if nodes and len(failed) == len(nodes) else "names a leader: a majority of them must run"
+            what = (
+                f"answers: {failed[nodes[0]]}"
+                if nodes and len(failed) == len(nodes)
+                else ("knows a leader: a majority of the controller nodes must run")
+            )
             raise ConnectionLost(f"no node of the controller at {';'.join(self.addresses)} {what}", definite=True)
         return (found or named)[0]
 

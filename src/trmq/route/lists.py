@@ -61,7 +61,9 @@ def encode_list(found: TopicList, frame_bytes_max: int = FRAME_BYTES_MAX) -> Ste
         pieces.append(msgspec.json.encode(found.topic_list[first : first + NAMES_A_STEP])[1:-1])
         size += len(pieces[-1])
         if size > max(frame_bytes_max, FRAME_BYTES_MAX):
-            raise RemoteProtocolError(f"the names of {len(found.topic_list)} topics are more than a frame holds", ResponseCode.SYSTEM_ERROR)
+            raise RemoteProtocolError(
+                f"the names of {len(found.topic_list)} topics exceed the size limit of one response", ResponseCode.SYSTEM_ERROR
+            )
     return b"".join((*pieces, b"]}"))
 
 

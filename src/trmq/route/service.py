@@ -166,7 +166,9 @@ class NameServer:
         """
         size_max = self.config.request_body_bytes_max
         if len(command.body) > size_max and command.code != RequestCode.REGISTER_BROKER:
-            remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max} (requestBodyBytesMax)"
+            remark = (
+                f"the body has {len(command.body)} bytes, requests of type {command.code} may have at most {size_max} (requestBodyBytesMax)"
+            )
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
         # A master writes its own group's entry in the roster. That is no change by an operator, so it is not audited.
         is_part_of_registration = command.code == RequestCode.PUT_KV_CONFIG and self._configuration.is_own_entry(conn, command)

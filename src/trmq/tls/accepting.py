@@ -30,7 +30,7 @@ HANDSHAKE_RECORD = 0x16
 """The first byte of a TLS connection. No frame, offset or token begins with this byte."""
 TLS_ONLY = b"\x15\x03\x03\x00\x02\x02\x46\x00"
 """An alert of TLS, for a peer without TLS. It is filled up to the prefix of a frame, so that trmq's client can explain it."""
-NOT_TLS = "it does not use TLS, and tls.server.mode is enforcing: switch TLS on there, or list an Apache slave in haTrustedAddresses"
+NOT_TLS = "it does not use TLS, and tls.server.mode is enforcing: switch TLS on at the peer, or list an Apache slave in haTrustedAddresses"
 FIRST_READ_BYTES = 2048
 HANDSHAKE_S = 10.0
 HANDSHAKES_MAX = 512
@@ -103,7 +103,7 @@ class Acceptor:
                 self._begun.pop(limit, None)
         # The scope was cancelled before its deadline, so `_make_room` has ended this handshake.
         if trio.current_time() < limit.deadline:
-            raise HandshakeFailed(f"{HANDSHAKES_MAX} TLS handshakes are unfinished, the limit, and most are from its address")
+            raise HandshakeFailed(f"{HANDSHAKES_MAX} TLS handshakes are unfinished, the limit, and most are from this peer's address")
         raise HandshakeFailed(f"its TLS handshake was not complete after {HANDSHAKE_S:g} s")
 
     async def _turn(self) -> None:

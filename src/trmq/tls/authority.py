@@ -42,7 +42,7 @@ class Authority:
         self._key = _private_key(key)
         self._certificate = x509.load_pem_x509_certificate(certificate)
         if self._certificate.public_key() != self._key.public_key():
-            raise ValueError("the key does not belong to the certificate")
+            raise ValueError("the private key does not belong to the certificate")
 
     @classmethod
     def new(cls) -> Self:
@@ -75,7 +75,7 @@ class Authority:
 
 def _private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     if b"ENCRYPTED" in pem or not isinstance(key := load_pem_private_key(pem, None), ec.EllipticCurvePrivateKey):
-        raise ValueError("the key is encrypted, or of another kind than trmq makes")
+        raise ValueError("the private key is encrypted, or of another kind than trmq makes")
     return key
 
 

@@ -148,22 +148,22 @@ class Contexts:
         end = _checked_end(names.certificate, certificate)
         key_text = _read(names.key, key)
         if b"PRIVATE KEY-----" not in key_text:
-            raise ConfigError(f"{key} has no private key: set {names.key} to the PEM file with the key of {certificate}")
+            raise ConfigError(f"{key} has no private key: set {names.key} to the PEM file with the private key of {certificate}")
         try:
             context.load_cert_chain(certificate, key, lambda: password or "")  # without a function, OpenSSL asks at the terminal
         except (OSError, ValueError) as error:
             reason = getattr(error, "reason", None)
             if reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
-                problem = f"the key in {key} does not belong to the certificate in {certificate}: correct {names.key}"
+                problem = f"the private key in {key} does not belong to the certificate in {certificate}: correct {names.key}"
             elif password and _has_retired_cipher(key_text):
                 problem = (
-                    f"the key in {key} is encrypted with RC4 or RC2 (PBE-SHA1-RC4-128), which OpenSSL 3 has switched off: "
-                    f"convert it with `openssl pkcs8 -topk8 -v2 aes256 -provider legacy -provider default -in {key} -out new.key`"
+                    f"the private key in {key} is encrypted with RC4 or RC2 (PBE-SHA1-RC4-128), which OpenSSL 3 has switched off: convert "
+                    f"it with `openssl pkcs8 -topk8 -v2 aes256 -provider legacy -provider default -in {key} -out new.key`"
                 )
             elif b"ENCRYPTED" in key_text:
-                problem = f"the password of the key in {key} is {'wrong' if password else 'missing'}: set {names.key_password}"
+                problem = f"the password of the private key in {key} is {'wrong' if password else 'missing'}: set {names.key_password}"
             else:
-                problem = f"OpenSSL refuses {certificate} with the key in {key} ({reason or 'damaged PEM'}): replace them"
+                problem = f"OpenSSL refuses {certificate} with the private key in {key} ({reason or 'damaged PEM'}): replace them"
             raise ConfigError(problem) from None
         self._end = end
 
@@ -177,7 +177,7 @@ def _load_trust(context: ssl.SSLContext, name: str, path: str | os.PathLike[str]
     except (OSError, ValueError, IndexError):
         raise ConfigError(f"{name} names {path}, which has no certificate: give a PEM file") from None
     if not context.cert_store_stats()["x509"]:
-        raise ConfigError(f"{name} names {path}, which has only a revocation list: add the certificate of its authority")
+        raise ConfigError(f"{name} names {path}, which has only a revocation list: add the certificate of its certificate authority")
     return trust
 
 
@@ -210,7 +210,7 @@ def _choose_algorithms(context: ssl.SSLContext, protocols: str, ciphers: str) ->
         if older:
             context.set_ciphers(":".join(older))
     except ssl.SSLError:
-        raise ConfigError(f"tls.ciphers={ciphers} has no suite that OpenSSL offers: correct the names, or leave the key out") from None
+        raise ConfigError(f"tls.ciphers={ciphers} has no suite that OpenSSL offers: correct the names, or leave the setting out") from None
 
 
 def _openssl_name(suite: str) -> str:

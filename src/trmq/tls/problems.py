@@ -25,13 +25,16 @@ def explain(error: ssl.SSLError, names: Names, server_name: str | None) -> str:
     reason = error.reason or "UNKNOWN"
     words = reason.lower().replace("_", " ")
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return "it showed no certificate, and tls.server.need.client.auth is require: give it one"
+        return "it showed no certificate, and tls.server.need.client.auth is require: give the peer a client certificate"
     if reason.endswith("ALERT_CERTIFICATE_REQUIRED"):
         return f"it demands a client certificate: set {names.certificate}"
     if reason.endswith("ALERT_CERTIFICATE_EXPIRED"):
-        return f"it says that the certificate in {names.certificate} has expired: renew it"
+        return f"it says that the certificate in {names.certificate} has expired: renew that certificate"
     if "ALERT" in reason and ("CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA")):
-        return f"it refuses the certificate in {names.certificate} ({words}): check which authorities and names it accepts"
+        return (
+            f"it rejects this side's certificate in {names.certificate} ({words}): check which certificate authorities and names the peer "
+            "accepts"
+        )
     if reason.endswith(NO_AGREEMENT):
         return f"it has no version or cipher of TLS in common with this side ({words}): check tls.protocols and tls.ciphers"
     if reason.endswith("ALERT_HANDSHAKE_FAILURE"):
@@ -48,9 +51,15 @@ def _unverified(error: ssl.SSLCertVerificationError, names: Names, server_name: 
     if error.verify_code == NOT_YET_VALID:
         return "its certificate is not valid yet: check the clocks"
     if error.verify_code in OTHER_NAME and not names.check_hostname:
-        return f"its certificate does not name {server_name}: give that machine its own folder, and check where this name leads"
+        return (
+            f"its certificate is not valid for the name {server_name}: give that machine its own directory, with its own certificate, and "
+            "check to which address this name resolves"
+        )
     if error.verify_code in OTHER_NAME:
-        return f"its certificate does not name {server_name}: add that as a subject alternative name, or switch {names.check_hostname} off"
+        return (
+            f"its certificate is not valid for the name {server_name}: add that name as a subject alternative name, or switch "
+            f"{names.check_hostname} off"
+        )
     if error.verify_code in UNKNOWN_AUTHORITY:
-        return f"its certificate is not signed by a trusted authority: give that authority in {names.trust}"
+        return f"its certificate is not signed by a trusted authority: add its certificate authority to {names.trust}"
     return f"its certificate is invalid ({error.verify_message}): replace it"

@@ -49,11 +49,11 @@ async def read_proxy_header(host: Host, stream: trio.abc.Stream, trusted: Networ
     with trio.move_on_after(HEADER_S):
         while (header := parse_header(data)) is None:
             if not (more := await stream.receive_some(READ_BYTES)):
-                raise BadHeader("the connection ends inside it")
+                raise BadHeader("the connection ends inside the header")
             data += more
         client, dialled = header.ends or (peer, local)
         return client, dialled, data[header.size :]
-    raise BadHeader(f"it was not complete after {HEADER_S:g} s")
+    raise BadHeader(f"the header was not complete after {HEADER_S:g} s")
 
 
 def when_proxied(stream: trio.abc.Stream, tell: Callable[[Address, Address], None]) -> None:
@@ -98,7 +98,7 @@ class Proxied(trio.abc.Stream):
             client, dialled, beyond = await read_proxy_header(self._host.below, self.below, self._host.trusted)
         except BadHeader as error:
             (_, port), (ip, _) = self.ends
-            self._host.refusals.add(ip, port, f"its PROXY protocol header cannot be read ({error}): check the balancer's settings")
+            self._host.refusals.add(ip, port, f"its PROXY protocol header cannot be read ({error}): check the load balancer's settings")
             raise trio.BrokenResourceError(str(error)) from None
         except OSError as error:
             raise trio.BrokenResourceError(str(error)) from None

@@ -27,9 +27,9 @@ class Refusals:
         now = trio.current_time()
         if now - self._logged_at.get(reason, now - LOG_EVERY_S) >= LOG_EVERY_S:
             self._logged_at[reason] = now
-            log.warning("port %d refuses a connection from %s (%d refused so far), because %s", port, ip, self.count, _of_peer(reason))
+            log.warning("a connection from %s to port %d has failed (%d so far), because %s", ip, port, self.count, _of_peer(reason))
 
 
 def _of_peer(reason: str) -> str:
-    """Name the peer as the subject of a reason. After "port ... refuses", an "it" would read as the port."""
+    """Name the peer as the subject of a reason. After "a connection ... has failed", an "it" would read as the connection."""
     return re.sub(r"^its ", "the peer's ", re.sub(r"^it ", "the peer ", reason))

@@ -25,9 +25,9 @@ class Trust:
         chain = [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in verified]
         try:
             if self._authorities.isdisjoint(map(signed_part, chain)):
-                return "the authority of its certificate is no longer trusted: give it a new certificate"
+                return "the authority of its certificate is no longer trusted: give the peer a new certificate"
             if self._revoked and not self._revoked.isdisjoint(map(certificate_id, chain)):
-                return "its certificate is revoked: give it a new one"
+                return "its certificate is revoked: give the peer a new certificate"
         except (ValueError, IndexError):
-            return "its certificate is not encoded in DER: give it a new one"
+            return "its certificate is not encoded in DER: give the peer a new certificate"
         return None

@@ -85,7 +85,7 @@ class Handle(NamedTuple):
             start, pop_ms, invisible_ms, revive_qid, flag, broker_name, queue_id, offset = parts
             return cls(int(start), int(pop_ms), int(invisible_ms), int(revive_qid), flag, broker_name, int(queue_id), int(offset))
         except ValueError:
-            raise RemoteProtocolError(f"extraInfo {text[:80]!r} is no handle: send the POP_CK of the popped message") from None
+            raise RemoteProtocolError(f"extraInfo {text[:80]!r} is not a receipt handle: send the POP_CK of the popped message") from None
 
 
 def bit_field(bits: int) -> bytes:

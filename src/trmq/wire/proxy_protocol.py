@@ -32,8 +32,8 @@ PROXY = 0x21
 TCP4 = 0x11
 TCP6 = 0x21
 NOT_TRUSTED = (
-    "it sends a PROXY protocol header, which only a broker's or a proxy's ports for clients take, and only from "
-    "proxyProtocolTrustedAddresses: list its address in that key, or switch the header off there"
+    "it sends a PROXY protocol header, which only a broker's or a proxy's ports for clients accept, and only from "
+    "proxyProtocolTrustedAddresses: add the sender's address to that setting, or switch the header off at the sender"
 )
 
 _V2_HEAD = struct.Struct(">12sBBH")

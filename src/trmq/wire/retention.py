@@ -55,7 +55,7 @@ def check_retention(attributes: Mapping[str, str]) -> str | None:
     if (time := attributes.get(RESERVE_TIME, BROKERS_TIME)) != BROKERS_TIME and _hours(time) is None:
         return f"attribute {RESERVE_TIME}={time[:40]} is not supported; give hours above 0, or -1 for the broker's fileReservedTime"
     if len(text := attributes.get(UNTIL_READ, "")) > GROUPS_MAX * 256 or len(groups := RetentionRule.of(attributes).groups) > GROUPS_MAX:
-        return f"attribute {UNTIL_READ} may name {GROUPS_MAX} groups; give the topic a longer {RESERVE_TIME} instead"
+        return f"attribute {UNTIL_READ} may name at most {GROUPS_MAX} groups; give the topic a longer {RESERVE_TIME} instead"
     if any(check_group(group) is not None for group in groups):
         return f"attribute {UNTIL_READ}={text[:200]} is not supported; give names of consumer groups, separated by {GROUP_SEPARATOR}"
     return None

@@ -131,8 +131,8 @@ def test_mqadmin_follows_and_moves_a_group(tools: tuple[str, trmq.sync.Client, M
     ("language", "stack", "results"),
     [
         ("java", "RocketmqClient", ["CR_SUCCESS", "CR_LATER"]),
-        ("go", "goroutine", ["takes no direct delivery"]),
-        ("node", "mock stack", ["takes no direct delivery"]),
+        ("go", "goroutine", ["accepts no direct delivery"]),
+        ("node", "mock stack", ["accepts no direct delivery"]),
         ("python", "has sent no stack", []),
     ],
 )

@@ -70,4 +70,4 @@ def test_apaches_broker_and_mqadmin_use_a_name_server_that_checks_users(tmp_path
         group.broker.stop()
         assert b"apache" not in call(group.ns_port, CLUSTER_INFO)[2]
         assert "unregistered" in group.ns.output()
-    assert "refuses request" not in group.ns.output().partition("request 205")[0].rpartition("\n")[0], "the broker signs all requests"
+    assert "refuses a request" not in group.ns.output().partition("with code 205")[0].rpartition("\n")[0], "the broker signs all requests"

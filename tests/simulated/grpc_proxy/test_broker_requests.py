@@ -56,7 +56,7 @@ async def test_a_direct_delivery_has_the_listeners_result(autojump_clock, seed, 
         answer = await ask(DIRECT)
         assert [(one.topic.name, one.system_properties.tag, one.body) for one in heard] == [("T", "paid", b"direct" * 1000)]
         if result is None:
-            assert "takes no direct delivery" in answer.remark
+            assert "accepts no direct delivery" in answer.remark
         else:
             assert decode_body(answer.body, ConsumeMessageDirectlyResult).consume_result == result
 

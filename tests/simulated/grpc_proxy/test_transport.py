@@ -97,7 +97,7 @@ async def test_incomplete_requests_count_in_the_budget(autojump_clock, seed, cap
         stream.write((3 << 20).to_bytes(5) + bytes(1 << 20))
         with pytest.raises(ConnectionLost):
             await stream.read(pb.Response)
-        assert "its buffers are the oldest" in caplog.text
+        assert "this connection's buffers are the oldest" in caplog.text
         await rig.client().send("T", bytes(500_000))
         await trio.sleep(1)
         assert rig.proxy._budget.bytes_held == 0

@@ -290,7 +290,7 @@ async def test_a_list_that_no_frame_holds_is_not_put_together() -> None:
     table = dict.fromkeys((f"{n:01000}" for n in range(17_000)), TopicConfig(""))
     register(server.registry, TopicConfigSerializeWrapper(topic_config_table=table))
     steps: Any = server.handle(Mock(), Command(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER, 0))
-    with pytest.raises(RemoteProtocolError, match="more than a frame"):
+    with pytest.raises(RemoteProtocolError, match="exceed the size limit of one response"):
         run(steps)
 
 

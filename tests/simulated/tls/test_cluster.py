@@ -93,7 +93,7 @@ async def test_a_voters_certificate_must_name_its_host_in_the_list(autojump_cloc
             await group.master()
         else:
             assert all(broker.is_slave for broker in lab.brokers.values())
-            assert "port 40911 refuses a connection" in caplog.text
+            assert "to port 40911 has failed" in caplog.text
 
 
 async def test_a_slave_does_not_follow_a_master_that_it_cannot_verify(autojump_clock, ca, other_ca):

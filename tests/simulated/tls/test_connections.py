@@ -90,8 +90,8 @@ async def test_the_mode_says_which_connections_a_port_accepts(autojump_clock, ca
 async def test_a_client_verifies_the_chain_and_the_name_unless_told_otherwise(autojump_clock, ca, other_ca):
     async with serving(**ca.server("mq.example")) as port:
         for tls in True, Tls(trust=other_ca.path, check_hostname=False):
-            assert "not signed by a trusted authority: give that authority in Tls(trust=)" in await port.ask(tls)
-        assert f"its certificate does not name {IP}" in await port.ask(Tls(trust=ca.path))
+            assert "not signed by a trusted authority: add its certificate authority to Tls(trust=)" in await port.ask(tls)
+        assert f"its certificate is not valid for the name {IP}" in await port.ask(Tls(trust=ca.path))
         assert await port.ask(Tls(trust=ca.path, check_hostname=False)) == await port.ask(Tls(verify=False)) == "ok"
 
 
@@ -111,7 +111,7 @@ async def test_a_client_certificate_must_come_from_the_trusted_authority(autojum
     async with serving(**ca.mutual(IP, tls_client_auth=need)) as port:
         assert await port.ask(ca.client()) == "ok"
         assert without in await port.ask(Tls(trust=ca.path))
-        assert "it refuses the certificate in Tls(certificate=)" in await port.ask(attrs.evolve(other_ca.client(), trust=ca.path))
+        assert "it rejects this side's certificate in Tls(certificate=)" in await port.ask(attrs.evolve(other_ca.client(), trust=ca.path))
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ async def test_new_connections_use_replaced_files_and_open_ones_go_on(autojump_c
         assert await port.ask(early) == "ok"
         shutil.copy(certificate, keys["tls_cert_path"])
         assert [await port.ask(Tls(trust=ca.path)) for _ in range(2)] == ["ok", "ok"]
-        assert caplog.text.count("the former TLS files stay in use, because the key in") == 1
+        assert caplog.text.count("the former TLS files stay in use, because the private key in") == 1
         shutil.copy(key, keys["tls_key_path"])
         assert await port.ask(Tls(trust=other_ca.path)) == await port.ask(early) == "ok"
         await early.close(ADDRESS)

@@ -38,7 +38,7 @@ def sync_lite_subscription(session: ClientSession, call: Call, topic: Topic, req
     # Each lite topic has the time at which the client subscribed to it. 0 is an unknown time.
     named = {name: now_ms if request.action == Action.PARTIAL_ADD else known.get(name, 0) for name in names}
     if max(len(request.lite_topic_set), len(_after(request.action, known, named))) > QUOTA:
-        raise Refused(Code.LITE_SUBSCRIPTION_QUOTA_EXCEEDED, f"a client may have {QUOTA} lite topics: use more clients")
+        raise Refused(Code.LITE_SUBSCRIPTION_QUOTA_EXCEEDED, f"a client may have at most {QUOTA} lite topics: use more clients")
     entry = LiteSubscription(_ACTIONS[request.action], session.client_id, request.group.name, topic.name, list(named))
     entry.trmq_since_ms = list(named.values())
     for field, value in request.offset_option.ListFields():

@@ -81,7 +81,7 @@ def _send(session: ClientSession, call: Call, topic: Topic, message: pb.Message)
         code = code if knows(session.language, call, code) else Code.BAD_REQUEST
         raise Refused(code, f"the body has {len(body)} bytes: give 1 to {size_max} (maxMessageSize)")
     if (kind := type_of(properties)) not in topic.types:
-        complaint = f"topic {name} takes no {kind.name} message: send it to a topic with message.type={kind.name}"
+        complaint = f"topic {name} accepts no {kind.name} message: send it to a topic with message.type={kind.name}"
         raise Refused(Code.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE, complaint)
     if names.TIMER_DELIVER_MS in properties:
         delay_ms = int(properties[names.TIMER_DELIVER_MS]) - shared.instance.host.wall_ms()
@@ -226,7 +226,7 @@ def recall_message(session: ClientSession, call: Call, topic: Topic, request: pb
     """Recall a scheduled message at the broker group that its handle names."""
     text = request.recall_handle
     if len(text) > CHARS_MAX or (handle := RecallHandle.decode(text)) is None:
-        raise Refused(Code.BAD_REQUEST, f"{text[:80]!r} is no recall handle: give that of the send's response")
+        raise Refused(Code.BAD_REQUEST, f"{text[:80]!r} is not a recall handle: use the handle from the send's response")
     yield from session.links.request_with_retry(
         call, topic.name, handle.broker_name, RequestCode.RECALL_MESSAGE, RecallMessage(topic.name, text, topic.name)
     )

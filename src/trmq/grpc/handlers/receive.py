@@ -91,7 +91,9 @@ def receive_message(session: ClientSession, call: Call, topic: Topic, request: R
 def _receive(session: ClientSession, call: Call, topic: Topic, request: ReceiveRequest) -> Flow[pb.ReceiveMessageResponse | None]:
     """Write the messages to `call` and end it. If there are none, return the response that says so."""
     if len(session.leases.tracked) >= TRACKED_MAX:
-        raise Refused(Code.TOO_MANY_REQUESTS, f"the client holds {TRACKED_MAX} messages: finish some first")
+        raise Refused(
+            Code.TOO_MANY_REQUESTS, f"the client has {TRACKED_MAX} unacknowledged messages, which is the limit: acknowledge some first"
+        )
     search = Search(session, call, topic, request).run()
     session.begin_receive(call)
     return (yield from respond(session, call, search))
@@ -261,7 +263,9 @@ def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
     """Log once that a group reads a FIFO topic without being orderly."""
     if topic.types == (MessageType.FIFO,) and not group.consume_message_orderly and (name := group.group_name) not in topic.unordered:
         topic.unordered.add(name)
-        log.warning("group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name)
+        log.warning(
+            "consumer group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name
+        )
 
 
 def _outcome(answers: list[Command | ConnectionLost]) -> Flow[Command]:

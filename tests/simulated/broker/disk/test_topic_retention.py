@@ -297,7 +297,7 @@ async def test_a_batch_topic_is_purged_by_messages(autojump_clock):
         ("+reserve.time=0", "give hours above 0"),
         ("+reserve.time=3d", "give hours above 0"),
         ("+reserve.until.read=a b", "names of consumer groups"),
-        ("+reserve.until.read=" + ";".join(f"g{number}" for number in range(65)), "may name 64 groups"),
+        ("+reserve.until.read=" + ";".join(f"g{number}" for number in range(65)), "may name at most 64 groups"),
         ("+reserve.time=1,+cleanup.policy=COMPACTION", "a compaction, lite or static topic"),
         ("+reserve.until.read=g,+message.type=LITE", "a compaction, lite or static topic"),
     ],
