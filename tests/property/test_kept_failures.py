@@ -265,7 +265,7 @@ def test_a_slow_disk_cuts_a_stop_short(caplog):
     state.stop(node="a1")
     state.stop(node="a0")
     state.teardown()
-    assert "the last writes did not end within 10 s" in caplog.text
+    assert "the last writes before the stop did not finish within 10 s" in caplog.text
 
 
 def test_a_failed_write_leaves_a_record_without_the_end_of_its_properties():

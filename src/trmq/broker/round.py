@@ -117,7 +117,10 @@ class Rounds:
                     if broker.rounds.stopping.is_set():
                         await hand_back(self._opened.store_service, broker.config)
             if grace.cancelled_caught:
-                text = "the last writes did not end within %g s, so consumers may repeat messages as after a crash: check the disk's speed"
+                text = (
+                    "the last writes before the stop did not finish within %g s, so consumers may repeat messages as after a crash: "
+                    "check the disk's speed"
+                )
                 logger.warning(text, STOP_GRACE_S)
         finally:
             # The last writes must be able to open files, even if clients have used up the descriptors.

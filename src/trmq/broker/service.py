@@ -161,10 +161,18 @@ class Broker(BrokerProcess, ReleasedBroker):
         overridden = self.updates.overridden()
         for key, update in self.updates.table.items():
             if key in overridden:
-                logger.info("the configuration was edited after an admin command set %s=%s, so the edit counts", key, update.value)
+                logger.info(
+                    "the configuration was edited after an admin command set %s=%s, so the edited value is in effect", key, update.value
+                )
             # A master sets this key itself, when it has created the applications' user.
             elif update.value != update.instead and key != "initApplicationGroups":
-                logger.info("%s=%s, as an admin command set it, instead of %s (%s)", key, update.value, update.instead, update.source)
+                logger.info(
+                    "%s=%s is in effect, because it was changed at run time (usually by an admin command); it overrides %s (%s)",
+                    key,
+                    update.value,
+                    update.instead,
+                    update.source,
+                )
 
     async def _stop_when_cancelled(self) -> None:
         """Turn a cancellation of `run` into an orderly stop. The rounds are shielded, so only this task sees the cancellation."""
@@ -224,7 +232,7 @@ class Broker(BrokerProcess, ReleasedBroker):
             return
         try:
             with stopping_at_a_failed_read(service, self.rounds.stop):
-                progress.tell("starting: the store is open, and has %d queues", len(service.store.indexes))
+                progress.tell("starting: the message store is open, and has %d queues", len(service.store.indexes))
                 opened = await self._attach(service)
                 self.mender = Mender(opened, self.latest_round, serve_while_waiting)
                 async with trio.open_nursery() as nursery:
@@ -232,7 +240,7 @@ class Broker(BrokerProcess, ReleasedBroker):
                     await self._load_and_serve(opened, self.mender, progress)
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
-            logger.warning("the store is opened again: %s", first_cause(group))
+            logger.warning("the message store is reopened: %s", first_cause(group))
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_GRACE_S) as grace:
                 await service.close(grace)
@@ -246,7 +254,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         if (loaded := await load_tables(opened)) is None:
             opened.store_service.durability.stays_unclean = opened.last_stop != "clean"  # the next start must still learn of a crash
             return
-        progress.tell("starting: %d topics and %d groups are loaded", len(self.topics.table), len(self.groups.table))
+        progress.tell("starting: %d topics and %d consumer groups are loaded", len(self.topics.table), len(self.groups.table))
         async with trio.open_nursery() as nursery:
             await nursery.start(opened.clock_keeper.follow)
             nursery.start_soon(mender.scrub, partial(check_small_files, opened))

@@ -115,7 +115,7 @@ class ApacheClient:
 @pytest.mark.parametrize("path", [USERS, DELETED, "trmq/divergences.json"])
 async def test_only_a_master_that_lacks_a_table_proves_that_it_is_empty(path):
     slave = Source(is_running=True, is_master=False, log_end=1, tables_below=0, address="127.0.0.2:10911")
-    with pytest.raises(RemoteProtocolError, match="has no such table"):
+    with pytest.raises(RemoteProtocolError, match="has no such metadata file"):
         await fetch_files(ApacheClient(), BrokerConfig(), slave, [path])
     assert list(await fetch_files(ApacheClient(), BrokerConfig(), slave._replace(is_master=True), [path])) == [path]
 
@@ -196,7 +196,7 @@ async def test_a_voter_that_has_lost_its_position_too_takes_no_table_older_than_
         async with trio.open_nursery() as nursery:
             nursery.start_soon(made.start, master)
             await trio.sleep(30)
-            assert "are older than the start of this log" in caplog.text
+            assert "is older than the start of this broker's log" in caplog.text
             await made.start(sound)
         assert "shop" in made[master].users.table
 

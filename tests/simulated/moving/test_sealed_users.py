@@ -35,7 +35,7 @@ async def test_a_user_comes_with_both_passwords_its_rights_and_its_limit(autojum
 async def test_a_group_with_another_secret_gets_no_topic(autojump_clock):
     async with in_use() as (lab, mq):
         new = await lab.start_broker("b", **SECURED | {"inner_client_authentication_credentials": '{"accessKey":"inner","secretKey":"x"}'})
-        with pytest.raises(RemoteRefused, match="give both groups the same value"):
+        with pytest.raises(RemoteRefused, match="give both broker groups the same value"):
             await add_group(MoveContext(mq, Lines()), "b")
         assert "T" not in new.topics
 

@@ -16,5 +16,5 @@ def check_own_name(config: BrokerConfig) -> None:
     if fixed_ip(config.broker_ip1) is None and not HOST_NAME.fullmatch(config.broker_ip1):
         raise ConfigError(
             f"brokerIP1: {config.broker_ip1!r} is not an IP address or a host name: give one, without a port (listenPort and "
-            "announcedPort set that)"
+            "announcedPort set the port)"
         )

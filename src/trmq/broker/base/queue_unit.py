@@ -21,5 +21,5 @@ def unit_at(queue: QueueIndex, offset: int) -> QueueUnit:
     """The unit at an offset within the queue's range. Raises `Unreadable`."""
     unit = queue.unit(offset)
     if unit is None:
-        raise Unreadable(f"queue {queue.folder}: it has no unit {offset}")
+        raise Unreadable(f"consume queue {queue.folder} has no entry for queue offset {offset}")
     return QueueUnit(offset, *unit)

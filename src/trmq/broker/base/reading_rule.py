@@ -37,18 +37,18 @@ NOTE_PATH = "trmq/unreadable"
 """The offset, size and path of the last failed read. It stays while that read fails at each start."""
 DERIVED = ("consumequeue", "index")
 """A start builds these folders again from the log."""
-RESYNC = "if another broker of the group has become the master, run `trmq store resync --master-too` on this store"
+RESYNC = "if another broker of the group has become the master, run `trmq store resync --master-too` on this data directory"
 
 
 def remedy(path: str = "") -> str:
     """The advice for an operator whose disk cannot read the file at `path`, which is relative to the store."""
     if (folder := path.partition("/")[0]) in DERIVED:
-        return f"check the disk, {forget(folder)}, and start the broker, which builds it again"
+        return f"check the disk, {forget(folder)}, and start the broker, which rebuilds these files"
     if path.startswith(f"{CHECK_FOLDER}/"):
         return f"check the disk, {forget(CHECK_FOLDER)}, and start the broker"
     if folder == "config":
         return if_unreadable(path)
-    return f"copy the store to a sound disk and run `trmq store check`, or, {RESYNC}"
+    return f"copy the data directory to a healthy disk and run `trmq store check`, or, {RESYNC}"
 
 
 @contextmanager
@@ -91,7 +91,7 @@ def _repeat_failed_read(disk: Disk) -> None:
             with closing(disk.open_read(noted[2])) as file:
                 file.read_at(*noted[:2])
     except Unreadable as error:
-        logger.warning("%s, as before this start: %s", error, remedy(noted[2] if noted else ""))
+        logger.warning("%s; the same error stopped the broker before this start: %s", error, remedy(noted[2] if noted else ""))
         return
     except (TrmqError, OSError) as error:  # the note alone must not prevent a start
         logger.debug("the failed read cannot be repeated: %s", error)
@@ -131,7 +131,7 @@ def queued_record(store: Store, phy: int, size: int) -> memoryview | None:
     Raises `Damaged`, and `CorruptRecord` if the unit points outside the log.
     """
     if size <= 0 or phy < store.min_phy or phy + size > store.max_phy:
-        raise CorruptRecord(f"a queue points to log offset {phy}, which is outside the log; run `trmq store check`")
+        raise CorruptRecord(f"a consume queue points to log offset {phy}, which is outside the commit log; run `trmq store check`")
     # A dispatch that the disk has interrupted leaves units beyond `confirm`. Their records must not look given up.
     if phy + size <= store.confirm:
         return store.record(phy, size)
@@ -147,7 +147,11 @@ def member_record(store: Store, unit: QueueUnit) -> bytes | None:
         return None
     try:
         if (record := queued_record(store, unit.phy, unit.size)) is None:
-            logger.error("the record at log offset %d was given up, so its changes of tables or locks are left out", unit.phy)
+            logger.error(
+                "the damaged record at log offset %d was given up by an operator, so its changes of metadata or queue locks are not "
+                "applied",
+                unit.phy,
+            )
             return None
         return decode_record(record).body
     except CorruptRecord as error:

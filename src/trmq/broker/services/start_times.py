@@ -108,8 +108,11 @@ class Inquiry:
                 answer = await client.request(address, RequestCode.QUERY_CONSUMER_OFFSET, fields, timeout=ASK_S)
                 # A refusal counts as an answer without a time, because that broker would refuse each further request too.
                 if is_denied(answer.code, answer.remark):
-                    text = "broker group %s refuses to say since when group %s reads %s, which may skip a backlog here: %s"
-                    logger.warning(text, name, self.group, self.topic, "give all brokers one innerClientAuthenticationCredentials")
+                    text = (
+                        "broker group %s refuses to say since when consumer group %s reads topic %s, so the consumers may skip a backlog "
+                        "at this broker: %s"
+                    )
+                    logger.warning(text, name, self.group, self.topic, "give all brokers the same innerClientAuthenticationCredentials")
                 elif answer.code not in ANSWERS:
                     return
                 self.heard.add(name)
@@ -186,7 +189,10 @@ class StartTimes:
         if not self._config().is_slave and queue_id not in inquiry.is_saved:
             raise StartUnknown(partial(self._save_provisional, inquiry, queue_id))
         if not inquiry.is_saved.get(queue_id):
-            remark = f"this broker cannot learn whether group {group} is new, and might skip its backlog: start the servers that are down"
+            remark = (
+                f"this broker cannot learn whether consumer group {group} is new, so a start now might skip the group's backlog: start "
+                "the servers that are down"
+            )
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 
     async def _save_provisional(self, inquiry: Inquiry, queue_id: int) -> None:
@@ -277,7 +283,13 @@ class StartTimes:
         still = table.provisional.get(key, {})
         at = table.queues_of(group, topic)
         if moved := {queue_id: first for queue_id, first in skipped.items() if queue_id in still and first < at.get(queue_id, math.inf)}:
-            logger.warning("group %s subscribed to %s earlier than this broker knew: %d queues go back", group, topic, len(moved))
+            logger.warning(
+                "consumer group %s subscribed to topic %s earlier than this broker knew: its offsets in %d queues are moved back to the "
+                "skipped messages",
+                group,
+                topic,
+                len(moved),
+            )
             table.reset_all(group, topic, moved)
             for queue_id, first in moved.items():
                 self._holds.arrived(topic, queue_id, first)

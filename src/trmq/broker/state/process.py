@@ -69,7 +69,7 @@ from trmq.wire.unique_key import UniqueKeys
 
 from .validity import BestKnown, GuessedUntilServing, OnceStoreIsLoaded, WhileMasterServes, WhileRoundServes, WhileStoreRunsRounds
 
-ROLE_FROM_UPDATE = "A role change set one of the two: set both in the configuration, or run `trmq store forget STORE role`"
+ROLE_FROM_UPDATE = "A role change set one of these two settings: set both in the configuration, or run `trmq store forget STORE role`"
 
 
 class BrokerProcess:

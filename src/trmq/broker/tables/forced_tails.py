@@ -102,5 +102,5 @@ class ForcedTails:
         """The path of a known tail file. Raises `RemoteProtocolError` if there is no such file."""
         if name not in self.tails or not self._disk.exists(f"trmq/{name}"):
             self.tails.pop(name, None)  # an operator has removed the file
-            raise RemoteProtocolError(f"this broker has no tail {name[:80]!r} now: repeat the command", ResponseCode.INVALID_PARAMETER)
+            raise RemoteProtocolError(f"this broker has no tail file {name[:80]!r} now: repeat the command", ResponseCode.INVALID_PARAMETER)
         return f"trmq/{name}"

@@ -229,12 +229,12 @@ def describe_deletion(start: int, end: int, unexpired: int, unread: Counter[tupl
     named = [f"{count} of topic {topic} by group {group}" for (group, topic), count in unread.most_common(NAMED_MAX)]
     if len(unread) > NAMED_MAX:
         named.append(f"{unread.total() - sum(count for _, count in unread.most_common(NAMED_MAX))} more")
-    text += f"; messages that were not consumed: {', '.join(named)}" if named else "; no group's offset was in that part"
+    text += f"; messages that were not consumed: {', '.join(named)}" if named else "; no consumer group's offset was in that part"
     if kinds:
         text += f"; {' and '.join(kinds)} may have waited there"
     if unexpired and holders:
         more = f", and for {len(holders) - NAMED_MAX} more" if len(holders) > NAMED_MAX else ""
-        remedy = "free some space, start the group, change the topic's --until-read or --keep, or purge it"
+        remedy = "free some space, start the group's consumers, change the topic's --until-read or --keep, or purge the topic"
         return f"{text}; the files were kept {', '.join(holders[:NAMED_MAX])}{more}; {remedy}"
     remedy = "free some space, or lower fileReservedTime" if unexpired or kinds else "start the consumers, or raise fileReservedTime"
     return f"{text}; {remedy}"

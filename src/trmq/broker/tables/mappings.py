@@ -43,7 +43,7 @@ def led_parts(mapping: QueueMapping, queue_id: int) -> list[Part]:
     """The parts of a logical queue. Raises code 501 unless this broker group leads it."""
     parts = mapping.hosted_queues.get(queue_id)
     if not parts or parts[-1].bname != mapping.bname:
-        remark = f"{mapping.bname} does not lead queue {queue_id} of the static topic {mapping.topic}: fetch the route again"
+        remark = f"{mapping.bname} does not serve queue {queue_id} of the static topic {mapping.topic}: fetch the route again"
         raise RemoteProtocolError(remark, ResponseCode.NOT_LEADER_FOR_QUEUE)
     return parts
 

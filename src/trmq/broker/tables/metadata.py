@@ -199,14 +199,14 @@ class Metadata:
         try:
             await self.write()
         except DiskFull as error:
-            logger.warning("tables in config/ are written when there is room: %s", error)
+            logger.warning("the metadata files in config/ will be written when the disk has room: %s", error)
 
     async def write_last(self) -> None:
         """Write all tables at an orderly stop. A full disk causes only a warning, because the messages are safe. Raises `DiskFailed`."""
         try:
             await self.write(everything=True)
         except DiskFull as error:
-            logger.warning("stopped without saving the last changes of a table in config/: %s", error)
+            logger.warning("stopped without saving the last changes of a metadata file in config/: %s", error)
 
     async def _write_table(self, path: str, *, everything: bool) -> None:
         """Write the table's supplement if that is enough, and otherwise the whole table. `everything` forces the whole table."""

@@ -26,7 +26,9 @@ def unnoted_deletions(store: Store, topics: TopicTable, is_stopping: Callable[[]
     """Reads the whole log. Returns None if the broker stops before its end."""
     if not topics.version.counter:  # a slave that has never copied its master's table
         return []
-    logger.info("this store has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20)
+    logger.info(
+        "this data directory has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20
+    )
     last_ms: dict[str, int] = {}
     pace = Pace()
     scan = Scan(store.log, store.min_phy, checksum_position=0, check_body=False)

@@ -107,7 +107,7 @@ class UpdateTable(Table):
         """
         keys = [key for key in self._group_keys() if not self._holds(key)]
         if values := {key: self._text(key) for key in keys}:
-            logger.info("this master's values are now the settings of its group: %s", as_words(values))
+            logger.info("this master's values are now the settings of its whole broker group: %s", as_words(values))
             self.set_for_group(values)
 
     # --- a slave
@@ -118,9 +118,9 @@ class UpdateTable(Table):
         if known is not None and (known.value, known.stamp) == (value, stamp):
             return
         if not _is_valid(key, value):  # the master runs a newer release
-            logger.warning("the group's setting %.60s=%.60r is left out: upgrade this broker to its master's release", key, value)
+            logger.warning("the broker group's setting %.60s=%.60r is ignored: upgrade this broker to its master's release", key, value)
             return
-        logger.info("%s=%s is a setting of this broker's group", key, value)
+        logger.info("%s=%s was set for the whole broker group, and is now in effect at this broker", key, value)
         self.table[key] = Update(value, *configured(self._loaded, key), stamp)
         self._announce([key])
 

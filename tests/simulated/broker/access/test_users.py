@@ -85,7 +85,7 @@ async def test_a_new_inner_secret_needs_the_former_one_once(autojump_clock: Mock
     for config, code in ((changed, DENIED), (changed | {f"former_{INNER_KEY}": SECURED[INNER_KEY]}, 0), (changed, 0)):
         async with running(world, **config) as lab:
             assert (await (await signing(lab, user("shop"))).send("T")).code == code
-    assert "shop was sealed with other innerClientAuthenticationCredentials" in caplog.text
+    assert "the password of shop was encrypted with other innerClientAuthenticationCredentials" in caplog.text
 
 
 async def test_the_table_has_limits(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:

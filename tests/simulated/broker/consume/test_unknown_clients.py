@@ -233,7 +233,7 @@ async def test_a_held_pull_keeps_nothing_that_is_of_no_use_to_it(autojump_clock:
 
 
 def test_a_filter_has_a_length() -> None:
-    with pytest.raises(RemoteProtocolError, match="may have 16384 characters"):
+    with pytest.raises(RemoteProtocolError, match="may have at most 16384 characters"):
         parse("T", "a||" * 10_000, "TAG")
 
 

@@ -133,7 +133,7 @@ async def a_pull_that_waits_sets_no_offset_back() -> None:
 
 async def bytes_that_cannot_be_read() -> None:
     """A request for them stops the broker, with the file and the remedy."""
-    async with stops(World(7), f"of commitlog/{segment_name(0)}, so the broker stops: copy the store") as lab:
+    async with stops(World(7), f"of commitlog/{segment_name(0)}, so the broker stops: copy the data directory") as lab:
         client = await lab.client()
         for number in range(3):
             assert (await client.send("T", b"%d" % number * 5000)).code == 0

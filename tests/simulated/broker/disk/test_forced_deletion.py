@@ -60,7 +60,7 @@ async def test_timers_without_room_for_their_copies_hold_up_the_broker_only_for_
         assert lab.broker.store.min_phy == 0
         assert [body[:9] for body in await after(lab.broker, 100)] == [b"next file"]
         assert (await (await lab.client()).send("Other")).code == 0
-        assert "timers may have waited there" in deletions(caplog)[0]
+        assert "scheduled messages may have waited there" in deletions(caplog)[0]
 
 
 async def test_a_forced_deletion_names_what_each_group_has_missed(autojump_clock, caplog):

@@ -101,7 +101,7 @@ async def test_a_message_without_a_real_topic_is_passed_over(autojump_clock: Moc
         await delay.send(b"a")
         await trio.sleep(2)
         assert (delay.level.offset, stored(lab.broker, "T")) == (2, [b"a"])
-        assert "is dropped: it names no real topic" in caplog.text
+        assert "is dropped: its properties contain no valid destination topic" in caplog.text
 
 
 async def test_the_first_put_hook_decides(autojump_clock: MockClock) -> None:

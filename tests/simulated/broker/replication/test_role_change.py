@@ -216,7 +216,7 @@ async def test_a_new_role_outlives_a_restart(autojump_clock: MockClock) -> None:
         for name in "a", "a1":
             two.lab.world.host(f"broker-{name}").crash("power")
         assert [(await two.slave()).config.broker_id, (await two.master()).config.broker_id] == [0, 2]
-        with pytest.raises(ConfigError, match="A role change set one of the two"):
+        with pytest.raises(ConfigError, match="A role change set one of these two settings"):
             Broker(two.lab.world.host("broker-a1"), BrokerConfig(broker_role="SLAVE", broker_id=5))
 
 

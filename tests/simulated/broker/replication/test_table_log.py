@@ -69,7 +69,7 @@ async def test_a_slave_that_has_missed_the_loss_of_a_right_is_promoted_only_afte
         await trio.sleep(60)
         await grant(root, "shop", "Topic:T", "Pub", "Deny")
         two.lab.crash("a")
-        with pytest.raises(ConfigError, match="revoked right"):
+        with pytest.raises(ConfigError, match="revoked permission"):
             await (await two.slave(**SECURED)).change_role(role)
         await two.master(broker_role=role, **SECURED)
         await trio.sleep(10)
@@ -233,9 +233,9 @@ async def test_a_master_warns_if_another_has_led_while_it_was_down(autojump_cloc
         await trio.sleep(1)
         await two.lab.start_broker(returns, broker_name="a", broker_role="ASYNC_MASTER")
         await trio.sleep(40)
-        assert caplog.text.count("another master has led a") == warns
+        assert caplog.text.count("another broker has been the master of a") == warns
         (group,) = await survey(mq, "a")
-        assert ("another master has led a" in str(group.get("warnings"))) == warns
+        assert ("another broker has been the master of a" in str(group.get("warnings"))) == warns
 
 
 async def test_a_slave_shows_the_record_of_a_user_only_to_a_super_user(autojump_clock):

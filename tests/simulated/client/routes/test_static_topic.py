@@ -151,7 +151,7 @@ async def test_a_part_without_messages_is_forgotten_on_request(autojump_clock: M
 async def test_what_a_remapping_could_lose_is_refused(autojump_clock: MockClock) -> None:
     async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
         operator = await created(lab)
-        with pytest.raises(SendFailed, match="takes no delayed"):
+        with pytest.raises(SendFailed, match="accepts no delayed"):
             await producer.send("S", b"m", delay=5)
         async with mq.simple_consumer("S", group="g") as popping:
             with pytest.raises(RemoteRefused, match="a pop knows no logical queues"):

@@ -92,7 +92,10 @@ class RetryCopyAnswer(SendAnswer, gc=False, eq=False):
         reads_status = self.request.language == OWN_LANGUAGE and FORWARDED_FOR not in self.request.ext
         if self.answer is None or reads_status or code == ResponseCode.SLAVE_NOT_AVAILABLE:
             return SendAnswer.late(self, code)
-        remark = f"the copy is stored, but a fault may lose it ({ResponseCode(code).name}): keep the message"
+        remark = (
+            f"the copy of the message for its retry is stored, but a broker failure may lose it ({ResponseCode(code).name}): keep the "
+            "message"
+        )
         return encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
@@ -131,7 +134,7 @@ class _OneOfRun(Stored, gc=False, eq=False):
 class AckAnswer(Stored, gc=False, eq=False):
     """The answer to the ack of a popped message."""
 
-    late_remark = "the ack is in effect, but a fault may undo it ({}): repeat the request"
+    late_remark = "the ack is in effect, but a broker failure may undo it ({}): repeat the request"
 
     def late(self, code: int) -> bytes | None:
         """Answer a timeout with an error that asks the consumer to repeat the request.

@@ -219,7 +219,7 @@ class ClockKeeper(Feature):
         is_long = outage_ms >= (LONG_OUTAGE_MS if self._is_single else COMPARE_S * 1000)
         if not self._is_single:
             self._doubt_until = inf if is_long else trio.current_time() + COMPARE_S
-            until = "when another broker of the group answers"
+            until = "only when another broker of the group answers"
         elif self._file.was_found and (self._clock.skew_ms() or (is_long and not self._is_vouched_for)):
             # With a skew, a time server has shown that the clock at the boot was wrong. `_settle` takes that outage back.
             self._doubt_until = trio.current_time() + DOUBT_ALONE_S
@@ -229,7 +229,11 @@ class ClockKeeper(Feature):
             self._is_unsaved = True
             return
         if is_long:
-            logger.warning("this machine's clock says that %d s have passed: waiting messages will count them %s", outage_ms // 1000, until)
+            logger.warning(
+                "this machine's clock says that the broker group was down for %d s: delayed and scheduled messages will count that time %s",
+                outage_ms // 1000,
+                until,
+            )
 
     def _fit_to_log(self, *new: Step) -> None:
         """Add the `new` steps to the corrections, and fit all steps into the range of the log.
@@ -257,7 +261,11 @@ class ClockKeeper(Feature):
                 self._settle(peers)
             # A master that reaches none of its slaves corrects nothing, because its own wall clock may be the wrong one.
             elif (peers or self._is_single) and (step_ms := correction_ms(clock.skew_ms(), [peer.wall for peer in peers])):
-                logger.warning("the clock of this broker group is set by %+.1f s, as its wall clocks say", step_ms / 1000)
+                logger.warning(
+                    "the clock that this broker group uses for scheduled messages is corrected by %+.1f s, to agree with its machines' "
+                    "clocks",
+                    step_ms / 1000,
+                )
                 self._move(step_ms, since=0)
             has_changed = before != (clock.doubt, clock.corrections)
             if has_changed or self._slept_ms() > slept_ms + JUMP_MS:

@@ -87,7 +87,7 @@ class Compaction(Feature):
                     await trio.lowlevel.checkpoint()
         except FAILURES as error:
             self.used = True
-            self._complain(f"the snapshots of compaction topics cannot be read, so no log file expires: {error}")
+            self._complain(f"the snapshots of compaction topics cannot be read, so retention deletes no commit log file: {error}")
             return False
         return True
 
@@ -252,7 +252,7 @@ class Compaction(Feature):
         try:
             return await loaded(self._store.disk, read, is_patient=False)
         except FAILURES as error:
-            self._complain(f"a compaction queue cannot be read, so no log file expires: {error}")
+            self._complain(f"a compaction queue cannot be read, so retention deletes no commit log file: {error}")
             return 0
 
     def _needed_from(self, topic: str, queue_id: int) -> int:
@@ -275,7 +275,8 @@ class Compaction(Feature):
         elif now - self._held_since[1] > COMPLAIN_S and not self.working:
             self._held_since = needed, now
             logger.warning(
-                "expired log files stay until the master has compacted them: it must be a trmq broker with the same retention and disk size"
+                "this slave keeps expired commit log files until the master has compacted them: the master must be a trmq broker with "
+                "the same retention and disk size"
             )
 
     # --- writing, on a master
@@ -326,7 +327,7 @@ class Compaction(Feature):
         except OffsetOutOfRange:
             pass
         except FAILURES as error:
-            self._complain(f"queue {queue_id} of topic {topic} cannot be compacted, so no log file expires: {error}")
+            self._complain(f"queue {queue_id} of topic {topic} cannot be compacted, so retention deletes no commit log file: {error}")
             return False
         return True
 

@@ -120,7 +120,9 @@ class Snapshots:
 
     def _take_seal(self, phy: int, size: int) -> None:
         if (record := self.record(phy, size)) is None:
-            logger.error("a snapshot of a compaction queue is lost, because its seal at log offset %d was given up", phy)
+            logger.error(
+                "a snapshot of a compaction queue is lost, because its last record, at log offset %d, was damaged and given up", phy
+            )
             return
         seal = msgspec.json.decode(decode_record(record).body, type=Seal)
         if not self._deleted.covers(seal.topic, phy):
@@ -209,7 +211,9 @@ class Snapshots:
                 return None
             text = bytes(record[-2 * DIGITS - 1 : -1])
             if not text.isdigit():
-                raise CorruptRecord(f"the record at log offset {phy} is no chunk of a snapshot; run `trmq store check`")
+                raise CorruptRecord(
+                    f"the record at log offset {phy} is not a part of a compaction snapshot, as it should be; run `trmq store check`"
+                )
             if len(self._lasts) == LASTS_MAX:
                 self._lasts.clear()
             self._lasts[phy] = Last(int(text[:DIGITS]), int(text[DIGITS:]))

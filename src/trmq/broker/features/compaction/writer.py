@@ -54,8 +54,10 @@ def check_fits_a_snapshot(topic: str, size: int, segment_size: int) -> None:
     """
     frame = record_size(0, len(topic), ADDED_BYTES_MAX + len(topic), HOST_V6_SIZE, HOST_V6_SIZE)  # REAL_TOPIC repeats the name
     if size > (size_max := segment_size - CHUNK_FRAME - frame):
-        complaint = f"a message of the compaction topic {topic} may have {size_max} bytes with its properties, and this one has {size}"
-        raise MessageIllegal(f"{complaint}: send less, or use a store with a larger mappedFileSizeCommitLog")
+        complaint = (
+            f"a message of the compaction topic {topic} may have at most {size_max} bytes with its properties, and this one has {size}"
+        )
+        raise MessageIllegal(f"{complaint}: send a smaller message, or use a broker with a larger mappedFileSizeCommitLog")
 
 
 def _damaged(offset: int) -> CorruptRecord:
@@ -121,7 +123,7 @@ class SnapshotWriter:
         while offset < end and len(self._newest) < KEYS_MAX:
             for record in await self._read(range(offset, min(end, offset + UNITS_A_STEP))):
                 if record is None:
-                    sentence = "message %d in compaction queue %d of topic %s was given up, so no snapshot has it"
+                    sentence = "message %d in compaction queue %d of topic %s was damaged and given up, so no snapshot has it"
                     logger.error(sentence, offset, self._queue.queue_id, self._queue.topic)
                 elif (key := _key(record)) is not None:
                     self._newest.pop(key, None)

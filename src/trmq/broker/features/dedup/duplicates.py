@@ -110,7 +110,10 @@ class Duplicates:
 
         def on_piece(phy: int) -> None:
             self.pieces_read += 1
-            progress.tell("the window against duplicates has the keys of the last %d MiB of the log", (end - phy) >> 20)
+            progress.tell(
+                "loading the ids of recent messages, to detect repeated sends: the last %d MiB of the commit log are read",
+                (end - phy) >> 20,
+            )
 
         await read_keys(store, self.window, self._read_to, end, on_piece)
         self._read_to = end

@@ -138,7 +138,7 @@ class DelayService(Feature):
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
         is_delivered = self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)
         if not is_delivered and not self._real_topics.was_deleted(message):
-            raise MessageIllegal("it names no real topic and queue")
+            raise MessageIllegal("its properties contain no valid destination topic and queue")
 
     # --- the file
 

@@ -100,7 +100,8 @@ class LiteTopics(Feature):
             raise RemoteProtocolError("lite topics need the key index: set messageIndexEnable=true", ResponseCode.NO_PERMISSION)
         if self.store.dispatched < self._inherited:
             raise RemoteProtocolError(
-                "this broker does not know now where its lite topics end: ask the master again", ResponseCode.SYSTEM_BUSY
+                "this broker has not indexed the newest messages of its lite topics yet: repeat the request at the master",
+                ResponseCode.SYSTEM_BUSY,
             )
 
     def expiration(self, topic: str) -> int:

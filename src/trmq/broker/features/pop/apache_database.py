@@ -67,7 +67,12 @@ async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata,
         remedy = f"start Apache's broker, {EXPORT}, stop it, and {forget(FOLDER)}"
         raise StoreMismatch(f"Apache's broker may have left popped messages without an ack, but {error}: {remedy}") from None
     if moved:
-        logger.warning("%d consumer offsets were moved back to popped messages that have no ack in Apache's %s/", moved, FOLDER)
+        logger.warning(
+            "%d consumer offsets were moved back, so that popped messages without an ack (found in the directory %s/ of Apache's broker) "
+            "are delivered again",
+            moved,
+            FOLDER,
+        )
     metadata.mark(OFFSETS_PATH)
     with suppress(DiskFull):  # the next start repeats the move
         await metadata.write()

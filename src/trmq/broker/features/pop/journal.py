@@ -110,7 +110,7 @@ def record_at(store: Store, topic: str, queue_id: int, offset: int) -> bytes | N
     # At most one message and one byte. A pull returns its first message even if that is larger.
     pull = store.pull(topic, queue_id, offset, 1, 1)
     if pull.next_offset <= offset:
-        raise Unreadable(f"queue {queue_id} of {topic} lacks unit {offset}: run `trmq store check`")
+        raise Unreadable(f"queue {queue_id} of {topic} has no entry for queue offset {offset}: run `trmq store check`")
     # If the record is gone, the pull has found nothing, or has gone on to a later record.
     return b"".join(pull.slices) if pull.count and pull.next_offset == offset + 1 else None
 

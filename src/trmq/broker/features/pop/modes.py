@@ -63,7 +63,10 @@ class ModeTable(Table):
     def check_room(self, mode: Mode) -> None:
         """Raise `RemoteProtocolError` if `mode` needs a new entry and the table is full."""
         if self.get(mode.topic, mode.consumer_group) is None and sum(map(len, self.table.values())) >= MODES_MAX:
-            complaint = f"a broker keeps {MODES_MAX} request modes: set defaultMessageRequestMode instead"
+            complaint = (
+                f"a broker stores at most {MODES_MAX} request modes (PULL or POP, for a topic and a group): set defaultMessageRequestMode "
+                "instead"
+            )
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_BUSY)
 
     def set(self, mode: Mode) -> None:

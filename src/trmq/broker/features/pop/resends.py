@@ -66,7 +66,11 @@ class Resends:
         if len(place.topic) > RETRY_TOPIC_BYTES_MAX:
             raise MessageIllegal(f"the names of group {group} and topic {origin} are too long for one retry topic: resend to the topic")
         if broker.topics.full and place.topic not in broker.topics:
-            raise RemoteProtocolError(f"there is no room for the topic {place.topic}: autoCreateTopicMax", ResponseCode.SYSTEM_ERROR)
+            raise RemoteProtocolError(
+                f"the topic {place.topic} cannot be created, because the broker has reached autoCreateTopicMax: delete unused topics, or "
+                "raise that setting",
+                ResponseCode.SYSTEM_ERROR,
+            )
         start = broker.store.open_queue_nowait(place.topic, 0).next_offset
         if broker.offsets.query(*place) is None:  # earlier messages there are those of a deleted group with this name
             self._note([Span(place, start, start, anew=True)])

@@ -131,7 +131,7 @@ class Revival:
             try:
                 note = _decode(record.body)
             except msgspec.DecodeError as error:
-                logger.error("record %d in queue %d of %s is no check point and no ack: %s", at, queue_id, self._topic, error)
+                logger.error("record %d in queue %d of %s is neither a pop checkpoint nor an ack: %s", at, queue_id, self._topic, error)
                 continue
             if record.properties.get(TAGS) == "ck":
                 if at < end:  # Apache writes a check point again, with the same key, if it could not copy a message
@@ -153,7 +153,13 @@ class Revival:
         try:
             return None if record is None else decode_record(record)
         except CorruptRecord as error:
-            logger.error("a popped message may not come again: record %d in queue %d of %s: %s", offset, queue_id, topic, error)
+            logger.error(
+                "a popped message may not be delivered again, because record %d in queue %d of %s is damaged: %s",
+                offset,
+                queue_id,
+                topic,
+                error,
+            )
             return None
 
     async def _copy(self, point: Note, offset: int) -> None:
@@ -176,6 +182,13 @@ class Revival:
         try:
             broker.put(PutRequest.copy_of(message, retries.topic, 0, own, reconsume_times=times))
         except MessageIllegal as error:
-            logger.error("message %d in queue %d of %s does not come again for %s: %s", offset, point.queue_id, topic, group, error)
+            logger.error(
+                "message %d in queue %d of %s cannot be delivered again to consumer group %s: %s",
+                offset,
+                point.queue_id,
+                topic,
+                group,
+                error,
+            )
             return
         await broker.commit()

@@ -108,7 +108,10 @@ class Pops(Feature):
     def check_master(self, what: str) -> None:
         """Raises `NeedsMaster` on a slave. `what` names the kind of request in the error, in the plural."""
         if self.broker.is_slave:
-            remark = f"this broker is a slave, and {what} wait for the master of {self.broker.config.broker_name}: ask that one"
+            remark = (
+                f"this broker is a slave, and {what} wait for the master of {self.broker.config.broker_name}: send the request to the "
+                "master"
+            )
             raise NeedsMaster(remark, ResponseCode.NO_PERMISSION)
 
     def check(self) -> None:
@@ -130,7 +133,7 @@ class Pops(Feature):
         self.end_head_start()
         if self._loading.may_wait:
             raise WouldBlock(self._loading.wait)
-        raise RemoteProtocolError("this broker does not know now which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError("this broker does not know at the moment which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
 
     def check_offsets(self) -> None:
         """Make sure that a request may move a consumer offset now. Raises like `check` while a journal is read.

@@ -43,7 +43,9 @@ from .states import PopStates
 
 logger = logging.getLogger("trmq.broker")
 
-NO_POP_READS_IT = "its group only pops now, and no pop at this broker can get this retry: resend it to its original topic"
+NO_POP_READS_IT = (
+    "its consumer group now uses only pop, and no pop at this broker can receive this retry: resend the message to its original topic"
+)
 GRACE_S = client_times.NEXT_HEARTBEAT_S
 """Each living member sends a heartbeat within this time."""
 
@@ -143,7 +145,12 @@ class StrandedRetries:
                         try:
                             await with_room(partial(self._move_next, place))
                         except (CorruptRecord, Damaged, MessageIllegal, RemoteProtocolError, *UNUSABLE) as error:
-                            logger.warning("the retries in %s cannot be brought to the members of %s now: %s", place.topic, group, error)
+                            logger.warning(
+                                "the retries in %s cannot be moved now to the retry topic that the consumers of group %s read: %s",
+                                place.topic,
+                                group,
+                                error,
+                            )
 
     def _without_reader(self, group: str) -> Iterator[list[Place]]:
         """The retry queues that the members do not read, topic by topic."""

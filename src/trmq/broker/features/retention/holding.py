@@ -33,7 +33,7 @@ class Holder(NamedTuple):
     group: str = ""
 
     def __str__(self) -> str:
-        return f"until group {self.group} has read topic {self.topic}" if self.group else f"for the time of topic {self.topic}"
+        return f"until group {self.group} has read topic {self.topic}" if self.group else f"for the retention time of topic {self.topic}"
 
 
 def reads_since_ms(topics: TopicTable, offsets: OffsetTable, group: str, topic: str) -> int | None:

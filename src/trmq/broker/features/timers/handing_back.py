@@ -45,7 +45,11 @@ async def hand_back(service: StoreService, config: BrokerConfig) -> None:
             return
     except (Damaged, DiskFull, *UNUSABLE) as error:
         problem = str(error)
-    logger.warning("Apache's broker would deliver timers of this store again, because its timer log was not written: %s", problem)
+    logger.warning(
+        "if Apache's broker is started on this data directory, it delivers scheduled messages again, because its timer log was not "
+        "written: %s",
+        problem,
+    )
 
 
 async def _write(service: StoreService, config: BrokerConfig, queue: TimerQueue) -> None:

@@ -172,7 +172,7 @@ class TimerQueue:
             if codes and (min(codes) < CODE_MIN or max(codes) > CODE_MAX):
                 codes = [await self._code(at, code) for at, code in enumerate(codes[:RECORDS_A_STEP], start)]
             elif not codes and start in self.span():
-                raise Unreadable(f"the queue of {TIMER_TOPIC} lacks unit {start}: run `trmq store check`")
+                raise Unreadable(f"the queue of {TIMER_TOPIC} has no entry for queue offset {start}: run `trmq store check`")
             if codes:
                 pending.take(codes[: await self._enter_era(pending, units, codes)])
             await trio.lowlevel.checkpoint()
@@ -230,5 +230,5 @@ def owe(pending: Pending, offset: int, error: Exception) -> None:
     if len(owed) >= OWED_MAX:
         raise error
     if offset not in owed:
-        logger.error("a timer message is passed over, and tried again later: %s", error)
+        logger.error("a scheduled message is skipped for now, and tried again later: %s", error)
         owed.append(offset)

@@ -91,7 +91,7 @@ class TimerService(Feature):
 
     topic = TIMER_TOPIC
     properties = frozenset(TIMERS)
-    waiting = "timers"
+    waiting = "scheduled messages"
     private_properties = PRIVATE
 
     def __init__(self, broker: BrokerServices) -> None:
@@ -174,7 +174,10 @@ class TimerService(Feature):
         # (MOVED_FROM) shows nothing of that: it keeps its old born time, and the drain has compared the clocks.
         producer_denies_outage = MOVED_FROM not in properties and BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
         if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
-            complaint = "this broker's clock is ahead of the producer's, and unconfirmed since a reboot: check it, and send the timer again"
+            complaint = (
+                "this broker's clock is ahead of the producer's, and has not been confirmed since a reboot: check the broker's clock, "
+                "and send the scheduled message again"
+            )
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def admit(self, request: PutRequest, topic_size: int, share: int) -> None:
@@ -193,13 +196,17 @@ class TimerService(Feature):
         """
         size = properties_size + ROLL_BYTES
         if size > PROPERTIES_BYTES_MAX:
-            raise MessageIllegal(f"the properties of a timer message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
+            raise MessageIllegal(
+                f"the properties of a scheduled message would have {size} bytes, at most {PROPERTIES_BYTES_MAX} can be stored"
+            )
         self._store.log.must_fit(record_size(body_size, max(topic_size, len(TIMER_TOPIC)), size, HOST_V6_SIZE, HOST_V6_SIZE))
         config = self.broker.config
         offset = self._store.open_queue_nowait(TIMER_TOPIC, QUEUE).next_offset
         limit = config.timer_pending_max
         if (count := self._count_before(offset, limit)) >= limit * share:
-            complaint = f"timer message is under flow control, {count} timers are pending: send it later, or raise timerPendingMax"
+            complaint = (
+                f"timer message is under flow control, {count} scheduled messages are pending: send it later, or raise timerPendingMax"
+            )
             raise RemoteProtocolError(complaint, ResponseCode.SYSTEM_ERROR)
         # A delay counts from the record's store time. An old store time would shorten it.
         self._store.look_at_clock()

@@ -205,13 +205,13 @@ class Worker:
         return message
 
     def _lose_record(self, offset: int) -> None:
-        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired, was given up, or is no timer")
+        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired, was damaged and given up, or is not a scheduled message")
 
     def _lose(self, why: str) -> None:
         """Count a timer that cannot be delivered. Only the 1st, 2nd, 4th, 8th and so on is logged."""
         self._outlet.lost += 1
         if self._outlet.lost.bit_count() == 1:
-            logger.error("a timer message cannot be delivered: %s (%d so far)", why, self._outlet.lost)
+            logger.error("a scheduled message cannot be delivered: %s (%d so far)", why, self._outlet.lost)
 
     def _put_real(self, message: StoredMessage) -> None:
         """Append a due timer to its real topic, unless it is cancelled.

@@ -179,7 +179,9 @@ class Transactions(Feature):
             remark = f"the broker[{config.broker_ip1}] sending transaction message is forbidden: rejectTransactionMessage is true"
             return RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
         if self.ledger is not None and len(self.ledger) >= OPEN_MAX:
-            return RemoteProtocolError(f"{OPEN_MAX} transactions are open: end some, then try again", ResponseCode.SYSTEM_BUSY)
+            return RemoteProtocolError(
+                f"{OPEN_MAX} transactions are open, which is the limit: commit or roll back some, then try again", ResponseCode.SYSTEM_BUSY
+            )
         return None
 
     def _must_fit(self, message: PutRequest | Encoded, properties_size: int) -> None:
@@ -211,7 +213,11 @@ class Transactions(Feature):
         self.end_head_start()
         self._hold_until = until = min(self._hold_until, trio.current_time() + HOLD_S)
         if trio.current_time() >= until:
-            why = "the broker is reading its open transactions" if ledger is None else "the half message waits for the disk or a slave"
+            why = (
+                "the broker is reading its open transactions"
+                if ledger is None
+                else ("the half message is not yet on the disk or on a slave")
+            )
             raise RemoteProtocolError(f"{why}: try again, or wait for the broker's check", ResponseCode.SYSTEM_BUSY)
 
         async def wait() -> None:
@@ -328,7 +334,9 @@ class Transactions(Feature):
             raise RemoteProtocolError("the transaction has ended: it was resumed before, and committed", ResponseCode.TRANSACTION_FAILED)
         if (identity := half.identity(discarded)) not in ledger.copies:
             if ledger.has_changed(identity, self._store.dispatched):  # perhaps by a commit that the key index does not have yet
-                raise RemoteProtocolError("the transaction's outcome waits for the disk or a slave: try again", ResponseCode.SYSTEM_BUSY)
+                raise RemoteProtocolError(
+                    "the transaction's outcome is not yet on the disk or on a slave: try again", ResponseCode.SYSTEM_BUSY
+                )
             offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0", AWAY_MS: "0"})).queue_offset
             self._note(ledger, identity, None, State.ENDED, Copy(offset, offset, 0))
 
@@ -535,14 +543,14 @@ class Transactions(Feature):
         self._open_ops()
         try:
             if message is None or REAL_TOPIC not in message.properties:
-                raise MessageIllegal("its record has expired, was given up, or names no topic")
+                raise MessageIllegal("its record has expired, was damaged and given up, or has no destination topic")
             if self._deleted.covers(message.properties[REAL_TOPIC], message.phy_offset):
                 self.end(ledger, message, State.ROLLED_BACK)
                 producer = None
             else:
                 producer = self._act(ledger, message, since)
         except MessageIllegal as error:
-            logger.error("the half message at offset %d is given up: %s", offset, error)
+            logger.error("the half message at offset %d is dropped: %s", offset, error)
             self._close(ledger, 0 if message is None else half.identity(message), offset, State.ENDED)
             producer = None
         await self.broker.commit()

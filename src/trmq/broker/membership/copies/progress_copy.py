@@ -117,7 +117,9 @@ class ProgressCopy:
         """
         self._save_failed &= self._metadata.full
         if self._save_failed:
-            raise CannotFollow("this slave copies nothing before it has saved its consumer offsets: free some space on its disk")
+            raise CannotFollow(
+                "this slave copies nothing from its master until it has saved its consumer offsets: free some space on its disk"
+            )
 
     def link_began(self) -> None:
         """Forget the offsets of the previous master: they mean nothing in the next master's log."""

@@ -320,7 +320,7 @@ class TableFollower:
     def _require(self, link: int) -> None:
         """Raises `ConnectionLost` if this link has ended."""
         if link != self._source.link:
-            raise ConnectionLost("the link to that master has ended", definite=True)
+            raise ConnectionLost("the replication connection to the master has ended", definite=True)
 
     async def copy_table(self, path: str) -> None:
         """Replace a table by its master's, and tell the reader which records that snapshot covers. Raises `TrmqError`."""

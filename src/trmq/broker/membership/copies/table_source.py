@@ -100,7 +100,7 @@ class TableSource:
                     return await conn.request(code, fields, timeout=timeout_s)
             finally:
                 self._asking.remove(scope)
-        raise ConnectionLost("this slave does not follow it any more", definite=True)
+        raise ConnectionLost("this slave does not follow that master any more", definite=True)
 
     async def log_start(self) -> int | None:
         """Where the group's log begins. None if no master answers."""
@@ -142,4 +142,4 @@ def offset_in(answer: Command, field: str, default: int) -> int:
     try:
         return int(answer.ext.get(field, default))
     except ValueError:
-        raise RemoteProtocolError(f"{field} of the master's answer is no number") from None
+        raise RemoteProtocolError(f"{field} of the master's answer is not a number") from None

@@ -63,7 +63,7 @@ class ApacheMaster:
         if size != str(segment_size):
             raise CannotFollow(
                 f"the master at {self._address} has mappedFileSizeCommitLog={size}, this slave {segment_size}: set it to the master's "
-                "value (a store that holds messages already has to be moved away)"
+                "value (a data directory that already contains messages has to be moved away)"
             )
         for key, ours in (("brokerClusterName", config.broker_cluster_name), ("brokerName", config.broker_name)):
             if theirs.get(key, ours) != ours:
@@ -71,7 +71,7 @@ class ApacheMaster:
         if theirs.get("popConsumerKVServiceEnable") == "true":
             logger.warning(
                 "the master at %s keeps popped messages outside its log (popConsumerKVServiceEnable), so a promotion of this slave skips "
-                "those without an ack: %s there",
+                "the popped messages that have no ack: %s at the master",
                 self._address,
                 EXPORT,
             )

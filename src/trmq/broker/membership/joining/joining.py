@@ -259,7 +259,7 @@ class Joining:
                 )
         return (
             f"no master of broker {config.broker_name} in cluster {config.broker_cluster_name} is registered at {config.namesrv_addr}: "
-            "start it; if its store is lost, make the slave with the longest log the master with `trmq ha promote ADDRESS`"
+            "start it; if its data directory is lost, make the slave with the longest log the master with `trmq ha promote ADDRESS`"
         )
 
     # --- comparing the logs
@@ -315,7 +315,7 @@ class Joining:
         """Raise `truncation`, which ends the round. Raises `CannotFollow` instead during the pause after a failed truncation."""
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
-            raise CannotFollow(f"{truncation}, and the diverged tail cannot be saved: {why}")
+            raise CannotFollow(f"{truncation}, and the records that the master lacks cannot be saved to a file: {why}")
         raise truncation
 
 

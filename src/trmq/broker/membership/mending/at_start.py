@@ -155,7 +155,7 @@ async def _drop_up_to(log: CommitLog, end: int) -> None:
     """Remove the segments below this log offset, as retention would."""
     while log.min_phy < end:
         dropped = log.drop_first()
-        logger.warning("%s is removed: the log is damaged there or later, and the master has deleted that part", dropped.path)
+        logger.warning("%s is removed: the log is damaged in this file or a later one, and the master has deleted that part", dropped.path)
         await log.disk.sync_all((), [folder for folder in (CHECKSUM_FOLDER, log.folder) if log.disk.is_folder(folder)])
 
 
@@ -168,6 +168,8 @@ async def _give_up_tail(broker: BrokerProcess, log: CommitLog, place: Place, epo
     await broker.lost_tail.save()
     path = await save_tail(log.disk, log, place.start)
     logger.warning(
-        "%s, and the master's log lacks that record: the log ends there, and its rest is kept in %s", log.damage.describe(place), path
+        "%s, and the master's log lacks that record: this broker's log is truncated there, and the removed part is kept in %s",
+        log.damage.describe(place),
+        path,
     )
     return place.start

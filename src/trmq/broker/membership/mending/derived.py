@@ -24,7 +24,7 @@ async def mend_derived_files(opened: OpenStore, *, task_status: trio.TaskStatus[
     repair.on_search = begun.set
 
     def reopen(path: str, problem: str) -> None:
-        text = f"the key index is damaged ({problem}): the broker opens its store again, and builds the index from the log"
+        text = f"the key index is damaged ({problem}): the broker reopens its message store, and builds the index from the log"
         broker.damage.note(KEY_INDEX, Finding(path, text))
         broker.rounds.repair()
 

@@ -49,12 +49,14 @@ async def give_up_place(opened: OpenStore, repair: LogRepair, request: GiveUp) -
     end = request.end or 0
     place = next((place for place in damage.places if place.is_lasting and start <= place.start and place.end <= end), None)
     if place is None:
-        return GiveUpReport(outcome="nothing is given up: this place was repaired or has changed meanwhile")
+        return GiveUpReport(outcome="nothing is given up: the damaged part of the log was repaired or has changed meanwhile")
     try:
         if (refusals := await repair.attempt(place)) is None:
-            return GiveUpReport(outcome="nothing is given up: a member has sent a copy")
+            return GiveUpReport(outcome="nothing is given up: another broker of the group has sent an intact copy")
         if not place.is_lasting:  # it was split
-            return GiveUpReport(outcome="nothing is given up: a member has sent a copy of a part; repeat the command for the rest")
+            return GiveUpReport(
+                outcome="nothing is given up: another broker of the group has sent a copy of a part; repeat the command for the rest"
+            )
         if not request.force:
             _check_all_answered(opened, refusals)
             _check_no_copy(place, refusals)
@@ -69,7 +71,8 @@ async def _loss_at(store: Store, place: Place) -> Loss:
         with trio.move_on_after(LOOK_UP_S), suppress(Damaged, *UNUSABLE):
             return await loss_at(store.log, store.indexes, place)
     raise ConfigError(
-        f"{store.log.damage.describe(place)}, and the queues cannot tell its messages: stop the broker, and run `trmq store give-up STORE`"
+        f"{store.log.damage.describe(place)}, and the consume queues do not show which messages were there: stop the broker, and run "
+        "`trmq store give-up STORE`"
     )
 
 
@@ -84,13 +87,13 @@ def _check_all_answered(opened: OpenStore, refusals: list[Copy]) -> None:
     others = max(others, answered + sum(copy.verdict == "silent" for copy in refusals))
     if any(copy.verdict == "unable" for copy in refusals):
         raise ConfigError(
-            "a member is Apache's or of an earlier release, and cannot send its copy: make it the master and run `trmq store resync` "
-            "here, or add --force to lose the records"
+            "another broker of the group is Apache's or runs an earlier release, and cannot send its copy: make that broker the master "
+            "and run `trmq store resync` here, or add --force to lose the records"
         )
     if answered < others:
         raise ConfigError(
-            f"only {answered} of {others} other members answer, and the rest may have a sound copy: start them, "
-            "or add --force to lose the records"
+            f"only {answered} of {others} other brokers of the group answer, and the rest may have an intact copy: start them, or add "
+            "--force to lose the records"
         )
 
 
@@ -99,13 +102,14 @@ def _check_no_copy(place: Place, refusals: list[Copy]) -> None:
     for copy in refusals:
         if copy.verdict == "copy" and not is_placeholder(copy.records):
             raise ConfigError(
-                f"the member at {copy.member} has sound records there, but nothing proves that they are this log's: if its log has not "
-                "diverged, make it the master and run `trmq store resync` here; or add --force to lose the records"
+                f"the broker at {copy.member} has intact records at these offsets, but nothing proves that they belong to this broker's "
+                "log: if its log has not diverged, make it the master and run `trmq store resync` here; or add --force to lose the "
+                "records"
             )
         if copy.verdict == "damaged" and copy.damage_end < place.end:
             raise ConfigError(
-                f"the member at {copy.member} is damaged there too, but may have a part of the records: repeat the command in a minute, "
-                "or add --force to lose the records"
+                f"the broker at {copy.member} has damage at these offsets too, but may have a part of the records: repeat the command in "
+                "a minute, or add --force to lose the records"
             )
 
 
@@ -117,4 +121,4 @@ async def _give_up(opened: OpenStore, place: Place) -> str:
         return f"given up: the log now begins after {first.path}"
     path = await give_up(log, await _loss_at(store, place), store.now_ms())
     log.damage.remove(place)
-    return f"given up: {path} in the store keeps the damaged bytes"
+    return f"given up: {path} in the data directory keeps the damaged bytes"

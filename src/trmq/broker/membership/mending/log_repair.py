@@ -29,7 +29,7 @@ from .members import Copy, Members, is_any_silent
 logger = logging.getLogger("trmq.broker")
 
 _KEY = "log "
-NO_COPY = "no member that answers has a sound copy: start the other members, or {} to lose these records"
+NO_COPY = "no broker of the group that answers has an intact copy: start the other brokers, or {} to lose these records"
 GIVE_UP = "run `trmq ha give-up` with this broker's address"
 
 
@@ -54,9 +54,9 @@ class LogRepair:
         for key in [key for key in self._report.findings if key.startswith(_KEY) and key not in self._keys.values()]:
             self._report.withdraw(key)
         for place, key in self._keys.items():
-            then = NO_COPY.format(self.remedy) if place.is_lasting else "the broker looks for a sound copy in its group"
+            then = NO_COPY.format(self.remedy) if place.is_lasting else "the broker looks for an intact copy in its group"
             if place.content:
-                then = f"it has {place.content}; {then}"
+                then = f"the damaged part contains {place.content}; {then}"
             self._report.note(key, Finding(damage.path_of(place), f"{damage.describe(place)}; {then}", place.is_lasting))
 
     async def attempt(self, place: Place) -> list[Copy] | None:
@@ -66,7 +66,7 @@ class LogRepair:
         """
         patch = Patch(self._log, place)
         if not await patch.measure():
-            self._close(place, "without a copy: its records are sound")
+            self._close(place, "without a copy: its records are intact")
             return None
         self.update_report()
         addresses = await self._members.addresses()
@@ -129,7 +129,12 @@ class LogRepair:
                 if end := await patch.write_placeholders(copy.records):
                     await drop_checksums(self._log, start, end)
                     place.start = end
-                    logger.warning("the log from offset %d to %d is given up, as at %s", start, end, address)
+                    logger.warning(
+                        "the log from offset %d to %d is given up, because an operator has given up that damaged part at the broker at %s",
+                        start,
+                        end,
+                        address,
+                    )
                     return True
         return False
 

@@ -27,7 +27,12 @@ async def find_own_ip(broker: BrokerProcess) -> None:
     if ips := await ips_of(broker.host, name):
         broker.own_ip = ips[0]
     else:
-        logger.warning("brokerIP1=%s is announced, but this machine cannot look it up: message ids have %s meanwhile", name, broker.own_ip)
+        logger.warning(
+            "brokerIP1=%s is announced to clients, but this machine cannot resolve that name: until it can, message ids contain the "
+            "address %s",
+            name,
+            broker.own_ip,
+        )
 
 
 async def follow_names(opened: OpenStore) -> None:

@@ -48,7 +48,11 @@ async def await_users(round_: Round, *, task_status: trio.TaskStatus[None]) -> N
         _enter_routes(broker)
         task_status.started()
         return
-    logger.info("%s stays out of the routes until it has the users of %s", config.broker_name, config.await_users_of)
+    logger.info(
+        "broker group %s stays out of the routes, so it gets no clients, until it has the users of broker group %s",
+        config.broker_name,
+        config.await_users_of,
+    )
     task_status.started()
     broker.users.on_put = changed.set
     while not _has_all(broker.users, wanted) and not _is_in_use(opened):
@@ -56,7 +60,7 @@ async def await_users(round_: Round, *, task_status: trio.TaskStatus[None]) -> N
             await changed.wait()
         if pause.cancelled_caught and (answer := await _wanted(round_)) is not None:
             wanted = answer
-    logger.info("%s enters the routes", config.broker_name)
+    logger.info("broker group %s enters the routes, so clients can use it now", config.broker_name)
     _enter_routes(broker)
 
 

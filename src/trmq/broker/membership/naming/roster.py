@@ -140,8 +140,9 @@ def _warn_of_missed_master(opened: OpenStore, stored: RosterEntry) -> None:
     registration = broker.registration
     if opened.failover is None and stored.state_version > broker.topics.version.state_version and not registration.missed_master:
         registration.missed_master = (
-            f"another master has led {broker.config.broker_name} meanwhile, and this one lacks the messages and changes of that time: "
-            "repeat such changes of users, rights, topics, groups and settings, and such purges"
+            f"another broker has been the master of {broker.config.broker_name} meanwhile, and this broker lacks the messages and changes "
+            "of that time: repeat the purges and the changes of users, permissions, topics, consumer groups and settings that were made "
+            "then"
         )
         logger.warning("%s", registration.missed_master)
         note_lacking_messages(opened)

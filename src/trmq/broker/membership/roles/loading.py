@@ -101,7 +101,7 @@ def _read_files(broker: BrokerProcess) -> None:
         try:
             load(load_json_text(disk, path, broker.metadata.whole))
         except RemoteProtocolError as error:
-            raise StoreMismatch(f"{path} in the store cannot be used: {error}; {without_table(path)}") from None
+            raise StoreMismatch(f"{path} in the data directory cannot be used: {error}; {without_table(path)}") from None
     broker.deleted.table = read_deleted_topics(disk)
 
 
@@ -189,7 +189,12 @@ async def _adopt_queues(opened: OpenStore) -> None:
     unlisted = await unlisted_queues(opened.store, broker.deleted, broker.topics, broker.topics.table)
     counts = {topic: queue_id + 1 for topic, queue_id, _ in sorted(unlisted)}
     for topic, count in counts.items():
-        logger.warning("queue %d of topic %s has messages but was not in the table: it can be read now", count - 1, topic)
+        logger.warning(
+            "queue %d of topic %s has messages but was missing from the topic's configuration: the broker has added the queue, so it can "
+            "be read now",
+            count - 1,
+            topic,
+        )
         broker.topics.update(msgspec.structs.replace(broker.topics.table[topic], read_queue_nums=count))
 
 

@@ -124,7 +124,7 @@ class ManualMaster(MasterRole):
         self._broker.registration.withdraw()
         self._opened.features.stop()
         logger.error(
-            "this master of %s was replaced by the one at %s while it could not be reached: it takes no messages any more. "
+            "this master of %s was replaced by the one at %s while it could not be reached: this broker accepts no messages any more. "
             "Run `trmq ha demote`, or start it as a slave (brokerRole=SLAVE, brokerId above 0); unreplicated messages then go to a file",
             config.broker_name,
             address,
@@ -164,7 +164,7 @@ class ManualMaster(MasterRole):
         while trio.current_time() < self._began + STALE_S and not await is_master(round_.remoting, broker.config, self._replication.newer):
             if await vacant(round_.remoting, broker.config, broker.registration.broker_addr):
                 logger.warning(
-                    "the other master of %s, at %s, is gone: this broker is the master again, with the messages that it has itself",
+                    "the other master of %s, at %s, is gone: this broker is the master again, but has only the messages of its own log",
                     broker.config.broker_name,
                     self._replication.newer,
                 )

@@ -47,7 +47,7 @@ RETRY_S = 60.0
 """The pause after a failed truncation."""
 ELECTED_RETRY_S = 2.0
 """The pause for a diverged slave under elections. It has no consumers to disturb, and its group lacks a replica meanwhile."""
-IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its store"
+IF_UNREADABLE = "if that lasts, stop this broker and run `trmq store resync --master-too` on its data directory"
 
 
 def note_damage(opened: OpenStore, cut: TruncationNeeded) -> None:
@@ -70,11 +70,11 @@ async def truncate_log(opened: OpenStore, cut: TruncationNeeded) -> None:
     On a full or unreadable disk the broker keeps its log and tries again later. Raises `ReopenNeeded` if recovery has to finish the work.
     """
     broker = opened.broker
-    what = "the messages that only this broker held as the master" if cut.diverged else "the truncated bytes"
+    what = "the messages that only this broker stored while it was the master" if cut.diverged else "the truncated bytes"
     if not opened.identity.was_master and (cut.diverged or isinstance(cut, NewCopyNeeded)):
         what = "the messages of its former log" if isinstance(cut, NewCopyNeeded) else "the records that its master lacks"
     if is_forced := _is_forced(opened, cut):
-        what = "the messages that a forced switch has left for `trmq ha resend`"
+        what = "the messages that the group lost in a forced switch (`trmq ha resend` sends them again)"
 
     def saved(path: str) -> None:
         broker.forced_tails.note(path)
@@ -92,10 +92,10 @@ async def truncate_log(opened: OpenStore, cut: TruncationNeeded) -> None:
             await remove_tail(opened.store.log, cut.at, saved, partial(_truncate, opened), label)
     except (DiskFull, OffsetOutOfRange, Unreadable, Damaged, ReopenNeeded) as error:
         if opened.store.max_phy > cut.at or isinstance(cut, NewCopyNeeded):
-            remedy = IF_UNREADABLE if isinstance(error, (Unreadable, Damaged)) else "make room for it"
+            remedy = IF_UNREADABLE if isinstance(error, (Unreadable, Damaged)) else "free some space on the disk"
             pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
             broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
-            logger.error("the log was not cut at %d: %s", cut.at, error)
+            logger.error("the log could not be truncated at offset %d: %s", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
 

@@ -113,7 +113,9 @@ async def _mend(broker: BrokerProcess, found: Inspection) -> None:
             disk.rename(path + UNFINISHED_ENDING, path)
             await sync_name(disk, path)
     for path in damaged:
-        broker.damage.note(path, Finding(path, f"{path} in the store is damaged or missing: this broker mends it before it serves"))
+        broker.damage.note(
+            path, Finding(path, f"{path} in the data directory is damaged or missing: this broker repairs it before it serves")
+        )
     tables = []
     for path in damaged:
         if (copy := found.copy_of(path)) is not None:
@@ -132,7 +134,7 @@ async def _with_room(broker: BrokerProcess, path: str, step: Callable[[], Awaita
         try:
             await step()
         except DiskFull as error:
-            text = f"{path} in the store cannot be mended ({error}), so the start waits: free some space on the disk"
+            text = f"{path} in the data directory cannot be repaired ({error}), so the start waits: free some space on the disk"
             broker.damage.note(NO_ROOM, Finding(path, text, is_lasting=True))
             await trio.sleep(RETRY_S)
         else:
@@ -144,7 +146,7 @@ async def _drop_inventory(broker: BrokerProcess) -> None:
     """Remove an inventory that is damaged or out of date. The start makes a new one."""
     disk = broker.host.disk
     if disk.exists(INVENTORY) and read_listed(disk) is None:
-        broker.damage.note(INVENTORY, Finding(INVENTORY, f"{INVENTORY} in the store is damaged: this broker makes it again"))
+        broker.damage.note(INVENTORY, Finding(INVENTORY, f"{INVENTORY} in the data directory is damaged: this broker rebuilds it"))
         broker.damage.note_repaired(INVENTORY, "from the other files")
     await remove_file(disk, INVENTORY)
 
@@ -172,7 +174,7 @@ async def _do_without(broker: BrokerProcess, path: str) -> None:
     elif path == assignment.PATH:
         await _do_without_epochs(broker)
     elif SMALL_FILES[path].mend is Mend.FROM_COPY:
-        raise StoreMismatch(f"{path} in the store is damaged, and has no copy: {forget(path)} to start without it")
+        raise StoreMismatch(f"{path} in the data directory is damaged, and has no copy: {forget(path)} to start without it")
     else:
         await _set_aside(broker, path)
         if path != vote.PATH or not broker.config.enable_dleger_commit_log:  # the vote is whole when it has been saved again
@@ -259,7 +261,7 @@ async def _wait_for_tables(
             for source in await find_sources(client, config, remembered, broker.public_address, is_new_slave=is_new_slave):
                 # A slave that was away for longer than the retention lacks changes whose records this log no longer has.
                 if not source.is_master and max(source.log_end, source.tables_below) < needed and not set(paths) <= set(PROGRESS):
-                    problem = f"the tables at {source.address} are older than the start of this log"
+                    problem = f"the metadata of the broker at {source.address} is older than the start of this broker's log"
                     continue
                 try:
                     texts = await fetch_files(client, config, source, paths)
@@ -281,8 +283,8 @@ def _tell_of_wait(broker: BrokerProcess, found: Inspection, damaged: list[str], 
     """Tell the operator why the start waits, and what ends the wait."""
     for path in damaged:
         text = (
-            f"{path} in the store is damaged or missing, and {problem}, so this broker waits: start another that has it; "
-            f"or stop this one, and {forget(path)} to go on without its last changes"
+            f"{path} in the data directory is damaged or missing, and {problem}, so this broker waits: start another broker of the group "
+            f"that has the file; or stop this broker, and {forget(path)} to go on without the file's last changes"
         )
         if found.state(path) is State.ALTERED and SMALL_FILES[path].mend is Mend.FROM_MEMBER:
             text += (

@@ -106,4 +106,4 @@ def _note_damage(broker: BrokerProcess, path: str) -> None:
 
 
 def _finding(path: str) -> Finding:
-    return Finding(path, f"{path} in the store is damaged or missing: this broker writes it again; check the disk")
+    return Finding(path, f"{path} in the data directory is damaged or missing: this broker writes it again; check the disk")

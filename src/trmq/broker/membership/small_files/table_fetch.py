@@ -41,7 +41,7 @@ REQUESTS: dict[str, tuple[RequestCode, dict[str, str]]] = {
 WITH_TOPICS = (topics.PATH, mappings.PATH, deletion.PATH)
 """The files that are made from the answer to GET_ALL_TOPIC_CONFIG."""
 LOG_END = "commitLogMaxOffset"
-LACKS = "it is Apache's broker or an earlier release, and has no such table"
+LACKS = "it is Apache's broker or an earlier release, and has no such metadata file"
 
 
 class Source(NamedTuple):

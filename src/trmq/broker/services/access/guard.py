@@ -98,7 +98,7 @@ class Guard:
         account = self._users.account(name)
         problem = self._authenticator.problem(conn, command, () if account is None else account.secrets)
         if problem == UNKNOWN_USER and name in self._users.table:
-            return f"{name} was sealed with other innerClientAuthenticationCredentials"
+            return f"the password of {name} was encrypted with other innerClientAuthenticationCredentials"
         if problem is not None:
             return problem
         assert account is not None
@@ -188,7 +188,7 @@ class Guard:
         """Close the connections on which this user is a subscriber and has signed with one of these passwords."""
         for conn, session in self.sessions.items():
             if name in session.subscribers and any((name, password) in conn.state_of(Proofs).signers for password in passwords):
-                conn.close_soon(f"the rights of {name} have changed", logging.DEBUG)
+                conn.close_soon(f"the permissions of {name} have changed", logging.DEBUG)
 
     # --- refusals
 

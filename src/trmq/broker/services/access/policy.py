@@ -130,7 +130,7 @@ def without_effect(entry: Entry, cluster: str) -> str | None:
     stem = name.removesuffix("*")
     for prefix, instead in NEVER_ASKED.items():
         if entry.resource.startswith(prefix):
-            return f"no request needs it: name {instead}"
+            return f"no request is checked against this resource: use {instead}"
     if kind not in ASKED:
         return None
     if kind == "Cluster" and not (cluster == name or (stem != name and cluster.startswith(stem))):
@@ -140,7 +140,7 @@ def without_effect(entry: Entry, cluster: str) -> str | None:
     if kind == "Topic" and stem == name and is_internal(name):
         return "only a Super user may use this topic"
     if kind == "Topic" and name != "*" and set(entry.actions) == {"List"}:
-        return "List is for all topics: name Topic:*"
+        return "the action List applies only to all topics together: use Topic:*"
     if not {"All", *ASKED[kind].split()}.intersection(entry.actions):
         return f"a {kind.lower()} has only the actions {ASKED[kind].replace(' ', ', ')}"
     return None

@@ -42,7 +42,7 @@ USERS_MAX = 10_000
 USER_BYTES_MAX = 64 << 10
 TABLE_BYTES_MAX = 8 << 20
 
-TOO_LARGE = f"the policies of one user may take {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"
+TOO_LARGE = f"the policies of one user may take at most {USER_BYTES_MAX} bytes: use prefixes, such as Topic:shop-*"
 
 
 class User(msgspec.Struct, frozen=True, rename="camel"):
@@ -207,7 +207,7 @@ class UserTable(Table):
         if grows and size > USER_BYTES_MAX:
             raise invalid(TOO_LARGE)
         if grows and (self._bytes + size - before > TABLE_BYTES_MAX or (not before and len(self.table) >= USERS_MAX)):
-            raise invalid(f"a broker keeps {USERS_MAX} users and {TABLE_BYTES_MAX} bytes of policies: delete some")
+            raise invalid(f"a broker stores at most {USERS_MAX} users and {TABLE_BYTES_MAX} bytes of policies: delete some")
         self.put(user.name, sealed)
 
     def put(self, name: str, user: User | None) -> None:

@@ -16,7 +16,7 @@ from trmq.wire.command import Command
 
 SLAVES_S = 1.0
 """How long most changes wait for the slaves."""
-NOT_COPIED = "a slave does not have this change yet: if you promote it before it has caught up, make the change again"
+NOT_COPIED = "a slave does not have this change yet: if you promote that slave before it has caught up, make the change again"
 
 
 class Copies(NamedTuple):

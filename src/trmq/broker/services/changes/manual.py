@@ -53,7 +53,7 @@ class _Appointment:
         if self._store.max_phy not in self._lost_from:
             return None
         if max(len(self._replication.joined), self._replication.replicas.connected) < self._group_file.known.slaves:
-            return "a slave may have more of this log"
+            return "a slave that is not connected may have records that this master lacks"
         self._lost_from = ()
         return None
 

@@ -31,8 +31,8 @@ class Conflicts:
     def refuse(self, group: str, topics: str, client_id: str) -> str:
         """Count a refused heartbeat, and return the reason."""
         reason = (
-            f"its members subscribe to other topics or with other filters ({topics}), and strictSubscriptions=true; "
-            "use their subscriptions or another group, or stop them"
+            f"the group's other consumers subscribe to other topics or with other filters ({topics}), and strictSubscriptions=true; use "
+            "their subscriptions or another group, or stop them"
         )
         self._refusals += 1
         if (group, client_id) not in self._refused:

@@ -65,7 +65,7 @@ def add_codes(announced: list[SubscriptionData]) -> Steps[None]:
     for data in announced:
         for tag in () if data.code_set else data.tags_set:
             if len(tag) > TAG_CHARS_MAX:
-                raise RemoteProtocolError(f"a tag may have {TAG_CHARS_MAX} characters", ResponseCode.SUBSCRIPTION_PARSE_FAILED)
+                raise RemoteProtocolError(f"a tag may have at most {TAG_CHARS_MAX} characters", ResponseCode.SUBSCRIPTION_PARSE_FAILED)
             data.code_set.append(tags_code(tag))
             done += TAG_COST + len(tag)
             if done >= HASHED_A_STEP:
@@ -103,7 +103,7 @@ def _read(topic: str, expression: str | None, kind: str | None, version: int) ->
 def _tags_of(expression: str) -> list[str]:
     """The different tags of an expression, sorted. Empty if it selects all messages."""
     if len(expression) > EXPRESSION_CHARS_MAX:
-        complaint = f"a filter may have {EXPRESSION_CHARS_MAX} characters, this one has {len(expression)}"
+        complaint = f"a filter may have at most {EXPRESSION_CHARS_MAX} characters, this one has {len(expression)}"
         raise RemoteProtocolError(complaint, ResponseCode.SUBSCRIPTION_PARSE_FAILED)
     tags = split_tags(expression)
     if tags is not None and not any(tags):

@@ -50,8 +50,8 @@ async def refuse_duplicate_broker(host: Host, config: BrokerConfig, own: str | N
     if found:
         what = "master" if config.broker_id == 0 else "slave"
         raise ConfigError(
-            f"broker {config.broker_name} already has a {what} with brokerId={config.broker_id} at {found[0]}: stop that one, or give this "
-            "broker another brokerName or brokerId"
+            f"broker group {config.broker_name} already has a {what} with brokerId={config.broker_id} at {found[0]}: stop that broker, or "
+            "give this broker another brokerName or brokerId"
         )
 
 

@@ -34,8 +34,8 @@ async def refuse_old_rights(client: RemotingClient, config: BrokerConfig, last_s
     if changed_ms > last_store_ms:
         raise ConfigError(
             f"this slave has missed changes of users until {datetime.fromtimestamp(changed_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC, so "
-            "it may restore a revoked right: let it copy them from its master; or start this broker with brokerId=0 and a master's "
-            "brokerRole, and repeat those changes at once"
+            "promoting it may restore a revoked permission: let it copy the changes from its master; or start this broker with "
+            "brokerId=0 and a master's brokerRole, and repeat those changes at once"
         )
 
 

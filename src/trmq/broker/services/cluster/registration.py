@@ -232,9 +232,9 @@ class Link:
             self.renew()
         if generation > self.owner.marks().generation:
             logger.warning(
-                "name server %s knows of a forced switch, and hides this broker until it has reached the new voters: "
-                "only if their stores are gone for good, as after a restore, or the group has changed its mode, "
-                "run `trmq ha retire %s --force`, which lets this broker serve its log, even an old one",
+                "name server %s knows of a forced switch of this broker group to other voters, and leaves this broker out of the routes "
+                "until it has reached the new voters. Only if their data directories are gone for good, as after a restore, or the group "
+                "has changed its mode, run `trmq ha retire %s --force`, which lets this broker serve its log, even an old one",
                 self.address,
                 self.owner.config.broker_name,
             )

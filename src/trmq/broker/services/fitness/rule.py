@@ -208,13 +208,13 @@ def reasons(measures: Measures) -> dict[Ailment, str]:
         Ailment.NO_NAME_SERVER: "it reaches no name server, so clients cannot find it: check namesrvAddr and the network",
         Ailment.NO_DESCRIPTORS: "it has no free file descriptor, so it accepts no client: raise the limit (ulimit -n)",
         Ailment.HANGING_DISK: f"its disk has not answered for {measures.stalled_s:.0f} s: check the disk",
-        Ailment.UNSAVED_TABLES: "it cannot save its tables: free some space for the folder config",
+        Ailment.UNSAVED_TABLES: "it cannot save its metadata: free some space for the directory config",
         Ailment.NO_ROOM: "its disk is too full: free some space",
-        Ailment.UNREADABLE: "its disk cannot read a file: its log names the file and the remedy",
-        Ailment.DAMAGED: "its store is damaged: its log names the file and the state of the repair",
+        Ailment.UNREADABLE: "its disk cannot read a file: its log output names the file and the remedy",
+        Ailment.DAMAGED: "its data directory is damaged: its log output names the file and the state of the repair",
     }
     for work, timing in measures.timings.items():
-        what = "to save a table" if work is Work.SAVE else f"for a {work}"
+        what = "to save a metadata file" if work is Work.SAVE else f"for a {work}"
         texts[SLOW[work]] = f"its disk is slow, and needs {timing.usual_late_s:.1f} s {what}: check the disk"
     found = ailments(measures)
     return {ailment: text for ailment, text in texts.items() if ailment in found}

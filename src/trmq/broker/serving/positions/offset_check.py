@@ -113,8 +113,8 @@ def note_correction(broker: BrokerProcess, conn: Connection, header: Request, ki
     if corrected.get(key) != asked:
         remember(corrected, key, asked)
         logger.warning(
-            "group %s, topic %s, queue %d: the %s of offset %d from %s is corrected to %d, because that offset may be of a lost part of "
-            "the log or of a deleted topic; if it was meant, seek to it again, or reset the group's offset",
+            "group %s, topic %s, queue %d: the %s of offset %d from %s is corrected to %d, because that offset may refer to a lost part "
+            "of the log or to a deleted topic; if that offset was intended, seek to it again, or reset the group's offset",
             *(header.consumer_group, header.topic, header.queue_id, kind, asked, conn.peer[0], given),
         )
 
@@ -382,7 +382,10 @@ def commits_a_choice(opened: OpenStore, conn: Connection, command: Command, head
         and _check(opened, conn, header, offset, is_commit=True) is not ACCEPT
     ):
         remember(refused, key, offset)
-        raise RemoteProtocolError(f"offset {offset} may be of a lost part of the log: repeat this to insist", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            f"offset {offset} may refer to a lost part of the log: repeat the request if you really want this offset",
+            ResponseCode.SYSTEM_BUSY,
+        )
     return True
 
 

@@ -19,7 +19,7 @@ from trmq.broker.tables.topics import TopicTable
 from trmq.common.usage import FULL_FIELD, NEARLY_FULL, NEARLY_FULL_FIELD, Usage
 from trmq.config import BrokerConfig
 
-DELETE_GROUPS = "delete unused groups, or set idleGroupExpirySec"
+DELETE_GROUPS = "delete unused consumer groups, or set idleGroupExpirySec"
 SPREAD = "spread the topics over more broker groups"
 
 
@@ -29,7 +29,7 @@ def topic_usage(config: BrokerConfig, topics: TopicTable) -> Usage:
 
 
 def offset_usage(offsets: OffsetTable) -> Usage:
-    return Usage("offsets", offsets.count(), offsets.quota.count_max, f"new groups cannot save their progress: {DELETE_GROUPS}")
+    return Usage("offsets", offsets.count(), offsets.quota.count_max, f"new consumer groups cannot save their progress: {DELETE_GROUPS}")
 
 
 def usages(round_: Round) -> list[Usage]:
@@ -40,9 +40,9 @@ def usages(round_: Round) -> list[Usage]:
 def _of_tables(broker: BrokerProcess) -> Iterator[Usage]:
     yield topic_usage(broker.config, broker.topics)
     yield offset_usage(broker.offsets)
-    advice = f"a new group may skip messages in queues without a commit: {DELETE_GROUPS}"
+    advice = f"a new consumer group may skip messages in queues without a commit: {DELETE_GROUPS}"
     yield Usage("start_times", len(broker.offsets.began), offsets.BEGAN_MAX, advice)
-    advice = "no further mode can be set: use defaultMessageRequestMode"
+    advice = "no further request mode can be set: use defaultMessageRequestMode"
     yield Usage("request_modes", sum(map(len, broker.modes.table.values())), modes.MODES_MAX, advice)
 
 
@@ -52,24 +52,28 @@ def _of_clients(round_: Round) -> Iterator[Usage]:
     clients = broker.clients
     # Only running groups count. An automatic group without members is removed when a new one needs room.
     running = sum(map(broker.groups.is_automatic, clients.consumers))
-    advice = "new groups are refused: raise autoCreateSubscriptionGroupMax"
+    advice = "new consumer groups are refused: raise autoCreateSubscriptionGroupMax"
     yield Usage("running_automatic_groups", running, config.auto_create_subscription_group_max, advice)
-    yield Usage("group_members", clients.member_count, registry.MEMBERS_MAX, f"new members are refused: {SPREAD}")
+    yield Usage("group_members", clients.member_count, registry.MEMBERS_MAX, f"new group members are refused: {SPREAD}")
     yield Usage("subscription_units", clients.weight, registry.WEIGHT_MAX, f"new topics and tags of consumers are refused: {SPREAD}")
     yield Usage("queue_locks", round_.locks.count(clock_ms()), locks.LOCKS_MAX, f"orderly consumers get no new queue: {SPREAD}")
     yield Usage("held_pulls", broker.holds.holds.weight, config.holds_max, "further pulls cannot wait for messages: raise holdsMax")
-    advice = "new ones are refused: raise maxLiteSubscriptionCount"
+    advice = "new subscriptions are refused: raise maxLiteSubscriptionCount"
     yield Usage("lite_subscriptions", round_.opened.lite.subscribers.count, config.max_lite_subscription_count, advice)
 
 
 def _of_messages(opened: OpenStore) -> Iterator[Usage]:
-    advice = f"pops get no new messages: acknowledge them, {DELETE_GROUPS}"
+    advice = f"pops get no new messages: acknowledge the popped messages, {DELETE_GROUPS}"
     yield Usage("popped_messages", opened.pops.table.leased, pop.LEASES_MAX, advice)
-    yield Usage("popped_lite_messages", opened.lite.loans.leased, lite.LEASES_MAX, "pops get no new messages: acknowledge them")
-    advice = "new ones are refused: start the producers that can end them"
+    yield Usage(
+        "popped_lite_messages", opened.lite.loans.leased, lite.LEASES_MAX, "pops get no new messages: acknowledge the popped messages"
+    )
+    advice = "new transactions are refused: start the producers that can end the open transactions"
     yield Usage("open_transactions", len(opened.transactions.ledger or ()), transactions.OPEN_MAX, advice)
     timers = 0 if opened.timers.pending is None else sum(map(len, opened.timers.pending.timers.values()))
-    yield Usage("pending_timers", timers, opened.broker.config.timer_pending_max, "new ones are refused: raise timerPendingMax")
+    yield Usage(
+        "pending_timers", timers, opened.broker.config.timer_pending_max, "new scheduled messages are refused: raise timerPendingMax"
+    )
 
 
 def report(round_: Round) -> dict[str, str]:

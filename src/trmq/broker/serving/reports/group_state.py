@@ -283,9 +283,9 @@ def _refusal(broker: BrokerProcess, group: str, topic: str) -> str:
     if settings is None and not broker.config.auto_create_subscription_group:
         return f"the group does not exist at {broker.config.broker_name}"
     if not broker.readable:
-        return "the broker's brokerPermission lacks the right to read"
+        return "the broker's brokerPermission lacks the read permission"
     if config is not None and not config.perm & READ:
-        return f"the perm of topic {topic} lacks the right to read"
+        return f"the perm of topic {topic} lacks the read permission"
     if settings is not None and not settings.consume_enable:
         return "the group is switched off (consumeEnable=false)"
     if settings is not None and online is not None and online.broadcasting and not settings.consume_broadcast_enable:

@@ -25,7 +25,10 @@ async def census_of(round_: Round, kind: Kind, wait_s: float) -> Census:
                 yield from parts_of(SCHEDULE_TOPIC, level.queue_id, range(level.offset, queue.index.max_offset))
 
     if not (await opened.timers.scanned(wait_s) if kind == "timers" else opened.transactions.ledger is not None):
-        remark = f"only a master that has read its {kind} knows them: ask again when the group has one"
+        remark = (
+            f"only a master that has loaded its {'scheduled messages' if kind == 'timers' else kind} can list them: ask again when the "
+            "broker group has such a master"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
     census, parts = (opened.timers.census, timers) if kind == "timers" else (opened.transactions.census, opened.transactions.parts)
     await census.update(round_.nursery, parts, wait_s)

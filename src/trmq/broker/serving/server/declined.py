@@ -18,7 +18,7 @@ REASONS: dict[int, str] = {
     Code.GET_COLD_DATA_FLOW_CTR_INFO: COLD_DATA,
     Code.SET_COMMITLOG_READ_MODE: "trmq does not map its log into memory, so it has no read-ahead mode",
     Code.CHECK_ROCKSDB_CQ_WRITE_PROGRESS: f"{NO_ROCKSDB}; `trmq store check` checks the queues",
-    Code.EXPORT_ROCKSDB_CONFIG_TO_JSON: f"{NO_ROCKSDB}; its tables are JSON files in config/",
+    Code.EXPORT_ROCKSDB_CONFIG_TO_JSON: f"{NO_ROCKSDB}; its metadata is in JSON files in config/",
     Code.POP_ROLLBACK: f"{NO_ROCKSDB}; its pop state is in the log",
 }
 

@@ -27,7 +27,9 @@ from trmq.wire.headers.replica import ReadLog
 from .gate import Gate
 from .waiting_tables import table_file
 
-WAITING = "service not available now: this broker waits at its start for a copy of damaged records or tables; its log names them"
+WAITING = (
+    "service not available now: this broker waits at its start for a copy of damaged records or metadata files; its log output names them"
+)
 
 
 class WaitingPort(Service):

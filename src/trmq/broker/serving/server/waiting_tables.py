@@ -25,11 +25,11 @@ def table_file(broker: BrokerProcess, command: Command) -> bytes:
     """Answer a request for a table's file. Raises `RemoteProtocolError` unless the group's table is sound here."""
     config = broker.config
     if (command.ext.get("clusterName"), command.ext.get("brokerName")) != (config.broker_cluster_name, config.broker_name):
-        remark = f"only a member of broker group {config.broker_name} in cluster {config.broker_cluster_name} may read its tables"
+        remark = f"only a broker of broker group {config.broker_name} in cluster {config.broker_cluster_name} may read its metadata"
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     found = Inspection(broker.host.disk, config)
     if not found.group.slaves or found.group.awaits_tables:
-        raise RemoteProtocolError("it has never had the group's tables", ResponseCode.SERVICE_NOT_AVAILABLE)
+        raise RemoteProtocolError("it has never had the broker group's metadata", ResponseCode.SERVICE_NOT_AVAILABLE)
     path = command.ext.get("path", "")
     text = _sound_text(found, path) if path else b""
     return encode_response(command, ResponseCode.SUCCESS, {TABLES_BELOW: str(tables_below(broker))}, body=text)
@@ -37,7 +37,7 @@ def table_file(broker: BrokerProcess, command: Command) -> bytes:
 
 def _sound_text(found: Inspection, path: str) -> bytes:
     if path not in SHARED:
-        raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)
+        raise RemoteProtocolError("this broker has no such metadata file", ResponseCode.QUERY_NOT_FOUND)
     if found.is_damaged(path):
         raise RemoteProtocolError(f"its own {path} is damaged", ResponseCode.SERVICE_NOT_AVAILABLE)
     try:

@@ -82,7 +82,11 @@ def _take_returned(round_: Round, topic: str, others: list[QueueMapping]) -> Non
     broker = round_.broker
     if (own := broker.topics.mappings.get(topic)) is None or (whole := with_returned(own, others)) == own:
         return
-    logger.warning("this broker leads the queues %s of the static topic %s, by the mappings of other groups", sorted(whole.led()), topic)
+    logger.warning(
+        "this broker now serves the queues %s of the static topic %s, according to the mappings of other broker groups",
+        sorted(whole.led()),
+        topic,
+    )
     config = broker.topics.table[topic]
     epoch = max(one.epoch for one in (own, *others))
     count = max(config.read_queue_nums, *(part.queue_id + 1 for _, part in whole.own()))
@@ -120,7 +124,7 @@ async def _follow(round_: Round, address: str, topic: str, others: list[QueueMap
     others.append(other)
     if (left := without_moved(own, other)) != own:
         moved = sorted(own.led().keys() - left.led().keys())
-        logger.warning("this broker no longer leads the queues %s of the static topic %s: %s has a newer mapping", moved, topic, address)
+        logger.warning("this broker no longer serves the queues %s of the static topic %s: %s has a newer mapping", moved, topic, address)
         broker.topics.update(broker.topics.table[topic], left)
         for _, part in own.own():
             broker.holds.arrived(topic, part.queue_id, 0)

@@ -154,13 +154,13 @@ async def _close_part(round_: Round, mapping: QueueMapping, number: int, parts: 
     theirs = there.mapping_detail
     known = [] if theirs is None or theirs.bname != former.bname else theirs.hosted_queues.get(number, [])
     if theirs is None or not known or (known[-1].gen, known[-1].bname) not in [(part.gen, part.bname) for part in parts]:
-        raise RemoteProtocolError("that group has another mapping of the queue")
+        raise RemoteProtocolError("that broker group has another mapping of the queue")
     told = replace(theirs, epoch=max(theirs.epoch, mapping.epoch), hosted_queues={number: parts})
     await _tell(round_, address, there, told, force=True)  # another queue's leader may have brought this epoch
     body = await ask(round_, address, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
     stats = await finished(decode_in_steps(body, TopicStatsTable))
     if (ends := stats.offset_table.get(MessageQueue(topic, former.bname, former.queue_id))) is None:
-        raise RemoteProtocolError("that group does not name the end of its part")
+        raise RemoteProtocolError("that broker group does not name the end of its part")
     return ends.max_offset
 
 
@@ -189,7 +189,7 @@ async def _tell(round_: Round, address: str | None, there: TopicConfigAndQueueMa
 async def ask(round_: Round, address: str | None, code: int, fields: dict[str, str], body: bytes = b"", timeout: float = ASK_S) -> bytes:
     """Send a request, and return the body of the answer. Raises `TrmqError` unless its code is SUCCESS."""
     if address is None:
-        raise RemoteProtocolError("that group has no master now")
+        raise RemoteProtocolError("that broker group has no master now")
     answer = await round_.remoting.request(address, code, fields, body, timeout=timeout)
     if answer.code != ResponseCode.SUCCESS:
         raise RemoteRefused(answer.code, answer.remark or "")

@@ -289,7 +289,7 @@ class ChangeWriter:
                         # Any written record serves as the probe.
                         probe = not await self._write_record() and probe
             except UNWRITABLE as error:
-                return f"the log did not take the record: {error}"
+                return f"the record could not be written to the commit log: {error}"
         return None
 
     async def _write_record(self) -> bool:

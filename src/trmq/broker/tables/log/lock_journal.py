@@ -202,7 +202,7 @@ class LockJournal:
             except WouldBlock as blocked:
                 await blocked.over()
             except UNWRITABLE as error:
-                raise lock_refusal(f"the log did not take the record: {error}") from None
+                raise lock_refusal(f"the record could not be written to the commit log: {error}") from None
             else:
                 return record
         raise lock_refusal(DEPOSED)

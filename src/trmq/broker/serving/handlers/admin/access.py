@@ -89,8 +89,8 @@ def copy_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps
         raise invalid("the body lacks the user of the header, or has a wrong limit for it: use `trmq cluster add`")
     if _changeable(broker, conn, command, name) is None:  # the request is allowed, and the user does not exist yet
         if not (passwords := broker.users.passwords_of(user)):
-            remedy = "give both groups the same value, or create the users with `trmq user apply`"
-            raise invalid(f"it was sealed with other innerClientAuthenticationCredentials: {remedy}")
+            remedy = "give both broker groups the same value, or create the users with `trmq user apply`"
+            raise invalid(f"the user's password was encrypted with other innerClientAuthenticationCredentials: {remedy}")
         broker.users.save(user, *passwords)
         if rate:
             broker.users.limit_sends(name, rate)
@@ -222,22 +222,24 @@ def _passwords_after(broker: BrokerProcess, name: str, change: UserInfo) -> tupl
         return added, *present
     if added != present[0]:  # otherwise the request is a repeat
         raise invalid(
-            f"{name} has two passwords already: repeat a failed change with the same new one; "
-            f"end the old one with `trmq user update {name} --drop-old` only when no application uses it"
+            f"{name} has two passwords already: repeat a failed change with the same new password; remove the old password with `trmq "
+            f"user update {name} --drop-old` only when no application uses it"
         )
     return present
 
 
 def _present_passwords(broker: BrokerProcess, name: str) -> tuple[bytes, ...]:
     if (account := broker.users.account(name)) is None:
-        raise invalid(f"{name} was sealed with other innerClientAuthenticationCredentials: give that user a new password")
+        raise invalid(
+            f"the password of {name} was encrypted with other innerClientAuthenticationCredentials: give that user a new password"
+        )
     return account.secrets
 
 
 def _password(text: str | None) -> bytes | None:
     """Encode a password of a request. Returns None if it is missing or blank."""
     if len(password := (text or "").encode()) > PASSWORD_BYTES_MAX:
-        raise invalid(f"password may have {PASSWORD_BYTES_MAX} bytes")
+        raise invalid(f"password may have at most {PASSWORD_BYTES_MAX} bytes")
     return password if password.strip() else None
 
 

@@ -38,7 +38,9 @@ def announce(round_: Round, values: Mapping[str, str]) -> None:
     broker.reconfigure(config)
     opened.use_store_host(broker.store_host)
     broker.registration.use_address(broker.public_address)
-    logger.info("this broker announces %s until it stops, and listens where it did", broker.public_address)
+    logger.info(
+        "this broker announces %s to clients until it stops; the address on which it listens does not change", broker.public_address
+    )
 
 
 async def announced(registration: Registration) -> None:

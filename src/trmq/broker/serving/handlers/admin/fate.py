@@ -62,7 +62,9 @@ from trmq.wire.waiting import WAITING_TOPICS
 
 T = TypeVar("T")
 FILTER_CHARS_MAX = 200
-NO_INDEX = "The broker has no key index, so it cannot find retries, dead letters and delivered timers: set messageIndexEnable=true."
+NO_INDEX = (
+    "The broker has no key index, so it cannot find retries, dead letters and delivered scheduled messages: set messageIndexEnable=true."
+)
 
 
 def message_fate(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
@@ -181,7 +183,10 @@ class _Inquiry:
         queue_id = self._header.queue_id
         offset = self._header.offset
         if stored_in != self._topic and stored_in not in WAITING_TOPICS:
-            raise RemoteProtocolError("storedIn must be the topic itself, or one in which messages wait", ResponseCode.INVALID_PARAMETER)
+            raise RemoteProtocolError(
+                "storedIn must be the topic itself, or a system topic in which messages wait for their delivery",
+                ResponseCode.INVALID_PARAMETER,
+            )
         queue = store.queue(stored_in, queue_id)
         if queue is not None and 0 <= offset < queue.max_offset:
             record = record_at(store, stored_in, queue_id, offset) if offset >= queue.min_offset else None

@@ -52,7 +52,7 @@ def give_up(round_: Round, conn: Connection, command: Command) -> Answer:
 def check_member(config: BrokerConfig, header: ReadLog) -> None:
     """Raise `RemoteProtocolError` unless the request names this broker's group."""
     if (header.cluster_name, header.broker_name) != (config.broker_cluster_name, config.broker_name):
-        remark = f"only a member of broker group {config.broker_name} in cluster {config.broker_cluster_name} may read its log"
+        remark = f"only a broker of broker group {config.broker_name} in cluster {config.broker_cluster_name} may read its log"
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
 
 

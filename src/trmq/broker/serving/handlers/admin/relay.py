@@ -156,7 +156,9 @@ def _size(fields: Mapping[str, str]) -> int:
 
 def _check_size(fields: Mapping[str, str]) -> None:
     if _size(fields) > FIELDS_CHARS_MAX:
-        raise RemoteProtocolError(f"the header of a relayed request may have {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"the header of a relayed request may have at most {FIELDS_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER
+        )
 
 
 def _relay(broker: BrokerProcess, command: Command, group: str, client_id: str, fields: Mapping[str, str], body: bytes) -> Job:

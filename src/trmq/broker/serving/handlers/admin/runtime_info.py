@@ -63,8 +63,8 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
         table["haMissedMaster"] = broker.registration.missed_master
     if broker.topics.is_withheld and not broker.is_slave:
         table[AWAITS_USERS] = (
-            f"this group is in no route, because it lacks users of {broker.config.await_users_of}: "
-            f"run `trmq cluster add {broker.config.broker_name}`"
+            f"this broker group is in no route, because it lacks users of broker group {broker.config.await_users_of}: run `trmq cluster "
+            f"add {broker.config.broker_name}`"
         )
     if warning := _certificate_warning(broker):
         table[CERTIFICATE_FIELD] = warning

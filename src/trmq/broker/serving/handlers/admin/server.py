@@ -40,7 +40,9 @@ logger = logging.getLogger("trmq.broker")
 
 SLAVES_S = client_times.TIMEOUT_S / 3
 """How long a setting waits for the slaves. One of an earlier release does not confirm it, and clients give this request only 3 s."""
-ONLY_THIS_SLAVE = "the group has no master, so only this slave has the change: repeat it if another broker becomes the master"
+ONLY_THIS_SLAVE = (
+    "the broker group has no master, so only this slave has the change: repeat the change if another broker becomes the master"
+)
 CORES = "clientCallbackExecutorThreads=1\n"
 """`mqadmin exportMetrics` reports this key as the number of cores that the broker uses."""
 
@@ -119,7 +121,10 @@ def _checked_values(broker: BrokerProcess, command: Command) -> dict[str, str]:
         )
     lists = {config.namesrv_addr, broker.config.namesrv_addr}
     if len(lists) > 1 and ("" in lists or broker.registration.with_own_name_server):
-        remark = "a running broker cannot get its first name server, lose its last, or leave its own: set namesrvAddr and restart"
+        remark = (
+            "a running broker cannot get its first name server, lose its last name server, or leave the name server of its own process: "
+            "set namesrvAddr and restart"
+        )
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     return done
 
@@ -145,8 +150,8 @@ def _pass_on(round_: Round, conn: Connection, command: Command, shared: dict[str
     # A request is passed on only once. During a failover, two brokers may take each other for the master.
     if master is None or ON_BEHALF_OF in command.ext:
         remark = (
-            f"nothing was changed: {', '.join(shared)} belongs to the group {broker.config.broker_name}, and the slave at "
-            f"{broker.public_address} follows no master now; repeat the request when the group has one"
+            f"nothing was changed: {', '.join(shared)} is a setting of the whole broker group {broker.config.broker_name}, and the slave "
+            f"at {broker.public_address} follows no master now; repeat the request when the group has a master"
         )
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     if master.token is None:  # Apache's master gives no token, and shares no settings

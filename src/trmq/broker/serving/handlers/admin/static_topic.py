@@ -41,7 +41,7 @@ def update_static_topic(round_: Round, conn: Connection, command: Command) -> Ha
     broker = round_.broker
     header = command.header(CreateTopic)
     if len(command.body) > 2 * BYTES_MAX:
-        raise RemoteProtocolError(f"a mapping may have {BYTES_MAX} bytes: use fewer queues", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(f"a mapping may have at most {BYTES_MAX} bytes: use fewer queues", ResponseCode.INVALID_PARAMETER)
     asked = yield from decode_in_steps(command.body, QueueMapping)
     config = TopicConfig(
         header.topic, header.read_queue_nums, header.write_queue_nums, header.perm, header.topic_filter_type, header.topic_sys_flag or 0
@@ -79,9 +79,9 @@ def _problem(
     if new and (topic in topics or topic.startswith("%")):
         return f"that is an ordinary topic at {name}; delete it first, or choose another name"
     if new and len(topics.mappings) >= TOPICS_MAX:
-        return f"a broker may have {TOPICS_MAX} static topics; delete one"
+        return f"a broker may have at most {TOPICS_MAX} static topics; delete one"
     if len(msgspec.json.encode(mapping)) > size_max:
-        return f"it may have {size_max} bytes; use fewer queues, or remove expired parts with cleanExpiredCQ"
+        return f"it may have at most {size_max} bytes; use fewer queues, or remove expired parts with cleanExpiredCQ"
     if any(part.queue_id >= config.read_queue_nums for _, part in mapping.own()):
         return f"each part at {name} needs a queueId below readQueueNums"
     return None

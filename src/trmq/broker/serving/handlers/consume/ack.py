@@ -69,7 +69,7 @@ def ack_message(round_: Round, conn: Connection, command: Command) -> Answer:
         strict = header.trmq_strict and not lease.holder
         if strict and offset in progress.due and not lease.acked:
             raise RemoteProtocolError(
-                "the invisible time has passed, so the message comes again: use a longer one", ResponseCode.NO_MESSAGE
+                "the invisible time has passed, so the message is delivered again: use a longer invisible time", ResponseCode.NO_MESSAGE
             )
         # An earlier message of this orderly queue is unfinished. So only mark the lease as acked, and end its invisible time, so that it no
         # longer locks the queue. The ack of the earlier message finishes it (`with_acked`).
@@ -158,7 +158,7 @@ def batch_ack(round_: Round, conn: Connection, command: Command) -> HandlerSteps
         gathered.end = _record(opened, [])
     gathered.apply()
     end = gathered.end
-    remark = f"{stale} handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
+    remark = f"{stale} receipt handles are stale, and their messages are delivered again: use a longer invisible time" if stale else None
     frame = encode_response(command, ResponseCode.NO_MESSAGE, remark=remark) if stale else plain_ok(command)
     return frame if end == 0 else _answer(opened, command, frame, end)
 
@@ -313,7 +313,7 @@ def _is_lent(progress: Progress, offset: int, handle: Handle) -> bool:
 
 def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
     if not _is_lent(progress, offset, handle):
-        state = "is finished" if progress.is_finished(offset) else "has a newer handle: use that one, or a longer invisible time"
+        state = "is finished" if progress.is_finished(offset) else "has a newer handle: use that handle, or a longer invisible time"
         raise RemoteProtocolError(f"the handle in extraInfo is stale: the message at offset {offset} {state}", ResponseCode.NO_MESSAGE)
 
 
@@ -352,6 +352,8 @@ def _answer(opened: OpenStore, command: Command, frame: bytes, end: int | None) 
     """
     if opened.failover is not None and (end is None or opened.pops.writer.journal.gaps):
         opened.batcher.commit_soon()
-        remark = "the ack is in effect, but a failover may undo it, because the log did not take a record: repeat the request"
+        remark = (
+            "the ack is in effect, but a failover may undo it, because a record could not be written to the commit log: repeat the request"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     return frame if end is None else AckAnswer(command, None if command.is_oneway else frame, end, True)

@@ -53,7 +53,7 @@ def query_assignment(round_: Round, conn: Connection, command: Command) -> Handl
     asked = yield from decode_in_steps(command.body, QueryAssignmentRequestBody)
     if max(map(len, (asked.topic, asked.consumer_group, asked.client_id, asked.strategy_name, asked.message_model))) > NAME_CHARS_MAX:
         # The topic is sent to a name server, which would close the connection for a long header and forget this broker.
-        raise RemoteProtocolError(f"the names in this request may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(f"the names in this request may have at most {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
 
     async def answer() -> bytes:
         queues = await broker.routes.queues(round_.remoting, broker.config.namesrv_addresses, asked.topic)
@@ -103,7 +103,9 @@ def _popped(queues: Queues, members: list[str], client_id: str, strategy: Strate
 def _check_share(queues: int, members: int) -> None:
     """Raise `RemoteProtocolError` if a member would get more than `SHARE_MAX` queues."""
     if queues > SHARE_MAX * members:
-        complaint = f"a broker assigns at most {SHARE_MAX} queues of a topic to one consumer: start more, or set clientRebalance=true"
+        complaint = (
+            f"a broker assigns at most {SHARE_MAX} queues of a topic to one consumer: start more consumers, or set clientRebalance=true"
+        )
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
 
 

@@ -55,7 +55,9 @@ def heart_beat(round_: Round, conn: Connection, command: Command) -> HandlerStep
     broker = round_.broker
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
-        raise RemoteProtocolError(f"a client's id and its groups may have {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"a client's id and its groups may have at most {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER
+        )
     changed = False
     pace = Pace()
     refusal = None
@@ -251,7 +253,7 @@ def lock_queues(round_: Round, conn: Connection, command: Command) -> HandlerSte
     request = yield from decode_in_steps(command.body, LockBatchRequestBody)
     names = request.client_id, request.consumer_group, *(name for one in request.mq_set for name in (one.topic, one.broker_name))
     if max(map(len, names)) > NAME_CHARS_MAX:
-        complaint = f"the names of clients, groups and queues may have {NAME_CHARS_MAX} characters"
+        complaint = f"the names of clients, groups and queues may have at most {NAME_CHARS_MAX} characters"
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     taken: list[MessageQueue] = []
     for first in range(0, len(request.mq_set), QUEUES_A_STEP):

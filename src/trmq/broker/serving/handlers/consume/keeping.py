@@ -71,7 +71,7 @@ def _note_for_operators(broker: BrokerProcess, conn: Connection, header: KeepLea
     if online is not None and (member := online.members.get(conn)) is not None:
         member.holder = header.holder
     if denied:
-        reason = f"the user of a gRPC client lacks Sub on the group or on topic {denied[0][:TOPIC_LENGTH_MAX]}"
+        reason = f"the user of a gRPC client lacks the permission Sub on the consumer group or on topic {denied[0][:TOPIC_LENGTH_MAX]}"
         broker.guard.of_groups.note(header.consumer_group, reason, trio.current_time())
 
 

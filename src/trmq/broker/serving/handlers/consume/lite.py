@@ -90,7 +90,9 @@ def _check_reader(opened: OpenStore, group: str, topic: str, client_id: str, cod
         raise invalid(f"clientId must have 1 to {CLIENT_ID_CHARS_MAX} characters")
     may_read = broker.readable and config.perm & READ and not broker.groups.forbids_reading(group, topic)
     if not may_read or not broker.groups.table[group].consume_enable:
-        raise RemoteProtocolError(f"group {group} may not read {topic}: see consumeEnable, and the perm of topic and broker", code)
+        raise RemoteProtocolError(
+            f"group {group} may not read {topic}: check the group's consumeEnable, and the perm of topic and broker", code
+        )
     opened.lite.check()
     return attributes
 

@@ -308,7 +308,7 @@ class Poll:
         header = self.header
         pops = self.round.opened.pops
         if header.attempt_id and len(header.attempt_id) > ATTEMPT_CHARS_MAX:
-            raise invalid(f"attemptId may have {ATTEMPT_CHARS_MAX} characters")
+            raise invalid(f"attemptId may have at most {ATTEMPT_CHARS_MAX} characters")
         if broker.is_slave or opened.unsure():
             decision = self._decide()
         else:

@@ -188,7 +188,10 @@ def _pull(round_: Round, conn: Connection, command: Command, header: PullMessage
     if trail or in_doubt(broker, header.topic):
         verdict = check_pull(opened, conn, command, header)
         if verdict is AWAIT_HEARTBEAT:
-            remark = f"only this consumer's heartbeat can show whether offset {offset} is of this log: try again after it"
+            remark = (
+                f"only this consumer's heartbeat can show whether offset {offset} refers to this broker's log or to a lost part of it: "
+                "try again after the next heartbeat"
+            )
             raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_NOT_EXIST)
         if isinstance(verdict, Rewind):
             return _rewind(opened, conn, command, header, subscription, verdict.offset)
@@ -257,7 +260,9 @@ def _send_to_master(round_: Round, command: Command, header: PullMessage) -> byt
         return after(_pause, redirect)
     if opened.failover is not None:
         # The master is dead, and an election brings the next one soon. To serve the offset meanwhile could skip messages.
-        raise RemoteProtocolError(f"only a master can tell whether offset {offset} is of this log", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            f"only a master can tell whether offset {offset} refers to the present log or to a lost part of it", ResponseCode.SYSTEM_BUSY
+        )
     # A manual group has no master until an operator acts. Without a trail the doubt is only a guess, so reading goes on.
     return None
 

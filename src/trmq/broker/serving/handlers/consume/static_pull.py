@@ -77,7 +77,9 @@ def check_end(store: Store, header: PullMessage) -> None:
     """
     queue = store.find_queue(header.topic, header.queue_id)
     if queue is not None and queue.index.max_offset <= header.queue_offset < queue.next_offset:
-        raise RemoteProtocolError("the last messages of this part are not confirmed yet; try again", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            "the last messages of this part of the static topic's queue are not confirmed yet; try again", ResponseCode.SYSTEM_BUSY
+        )
 
 
 async def pull_older(round_: Round, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part]) -> bytes:

@@ -53,7 +53,7 @@ class ResendAnswer(Stored, gc=False, eq=False):
     """The answer to a resend. It becomes an error if the flush or the slaves do not confirm the records."""
 
     def late(self, code: int) -> bytes | None:
-        remark = f"the messages are stored, but a fault may lose them ({ResponseCode(code).name}): repeat the command"
+        remark = f"the messages are stored, but a broker failure may lose them ({ResponseCode(code).name}): repeat the command"
         return self.answer and encode_response(self.request, ResponseCode.SYSTEM_ERROR, remark=remark)
 
 
@@ -101,7 +101,7 @@ def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: i
     broker = round_.broker
     opened = round_.opened
     if (queue := destination(message)) is None or queue[0] in round_.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
-        raise MessageIllegal(f"a record of {message.topic[:255]} is no single message: use the brokers' version of trmq")
+        raise MessageIllegal(f"a record of {message.topic[:255]} is not a single message: use the brokers' version of trmq")
     topic, queue_id = queue
     is_half = message.topic in HALF_TOPICS
     due_ms = _due_ms(broker, message)
@@ -114,11 +114,11 @@ def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: i
     _check_removals(opened, message, topic, tail_start)
     _check_queue(broker, topic, queue_id)
     if is_compacted(broker.topics.get(topic)) and not waits:
-        raise MessageIllegal(f"they could replace newer values of the compaction topic {topic}: {EXPORT}")
+        raise MessageIllegal(f"these messages could replace newer values of the compaction topic {topic}: {EXPORT}")
     if is_half and broker.config.reject_transaction_message:
-        raise MessageIllegal("the master takes no half messages: set rejectTransactionMessage=false")
+        raise MessageIllegal("the master accepts no half messages: set rejectTransactionMessage=false")
     if waits and message.topic == TIMER_TOPIC and not broker.config.timer_wheel_enable:
-        raise MessageIllegal("the master takes no timers: set timerWheelEnable=true")
+        raise MessageIllegal("the master accepts no scheduled messages: set timerWheelEnable=true")
     if dry_run or (own_half and _commit(opened, own_half)):
         return STORED
     broker.topics.adopt(topic, max(1, queue_count))
@@ -177,11 +177,11 @@ def _check_removals(opened: OpenStore, message: StoredMessage, topic: str, tail_
     is_retry = topic.startswith(names.RETRY_PREFIX)
     group = topic.removeprefix(names.RETRY_PREFIX).partition("+")[0]
     if is_retry and broker.deleted.covers(GROUP + group, stored_at):
-        raise MessageIllegal(f"group {group} was deleted after the switch: if you need them, {EXPORT}")
+        raise MessageIllegal(f"group {group} was deleted after the forced switch: if you need its messages, {EXPORT}")
     is_void = broker.deleted.drops_retry if is_retry or message.topic == topic else broker.deleted.covers
     for name in (origin_of(topic, message.properties), topic) if is_retry else (topic,):
         if is_void(name, stored_at):
-            raise MessageIllegal(f"topic {name} was deleted or purged after the switch: if you need them, {EXPORT}")
+            raise MessageIllegal(f"topic {name} was deleted or purged after the forced switch: if you need its messages, {EXPORT}")
 
 
 def _check_queue(broker: BrokerProcess, topic: str, queue_id: int) -> None:
@@ -189,7 +189,7 @@ def _check_queue(broker: BrokerProcess, topic: str, queue_id: int) -> None:
     config = broker.topics.get(topic)
     mapping = broker.topics.mappings.get(topic)
     if not broker.config.broker_permission & names.WRITE:
-        raise MessageIllegal("the master takes no sends: give its brokerPermission the right to write")
+        raise MessageIllegal("the master accepts no sends: add the write permission to its brokerPermission")
     if config is None and topic in broker.deleted.table:
         raise MessageIllegal(f"topic {topic} was deleted: create it again")
     template = broker.topics.get(names.AUTO_CREATE_TOPIC) if broker.config.auto_create_topic_enable else None
@@ -198,7 +198,7 @@ def _check_queue(broker: BrokerProcess, topic: str, queue_id: int) -> None:
     if config is None and (not may_create or broker.topics.full or not is_valid):
         raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or {EXPORT}")
     if config is not None and not config.perm & names.WRITE:
-        raise MessageIllegal(f"topic {topic} takes no sends: give it the permission to write")
+        raise MessageIllegal(f"topic {topic} accepts no sends: give it the permission to write")
     if mapping is not None and queue_id not in mapping.led().values():
         raise MessageIllegal(f"a queue of the static topic {topic} has moved: {EXPORT}")
 

@@ -461,7 +461,7 @@ def _begun(steps: HandlerSteps) -> Answer:
 
 def _not_in_a_batch(properties: bytes) -> RemoteProtocolError:
     """The refusal of a batch in which a message has these properties."""
-    complaint = "a batch cannot hold delayed or transactional messages, or those of a lite topic; send them one by one"
+    complaint = "a batch cannot contain delayed or transactional messages, or those of a lite topic; send them one by one"
     return (
         _forged_inner_batch()
         if INNER_NUM in decode_properties(properties)
@@ -561,7 +561,7 @@ def _batch_in_steps(
         key_count += len(summary.keys)
         if key_count > BATCH_KEYS_MAX:
             raise RemoteProtocolError(
-                f"the messages of a batch may have {BATCH_KEYS_MAX} keys together; send it in parts", ResponseCode.MESSAGE_ILLEGAL
+                f"the messages of a batch may have at most {BATCH_KEYS_MAX} keys together; send it in parts", ResponseCode.MESSAGE_ILLEGAL
             )
         step_bytes += len(properties)
         if len(parts) == PARTS_A_STEP or step_bytes > PROPERTY_BYTES_A_STEP:

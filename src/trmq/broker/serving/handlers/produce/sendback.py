@@ -90,7 +90,7 @@ def send_back(round_: Round, conn: Connection, command: Command) -> Answer:
     except RemoteProtocolError as error:
         # Go's client gets no answer, so its own log shows only a timeout. Log the reason here.
         if not _can_send_own_copy(round_.broker, command):
-            _warn(conn, "keeps a failed message, because this broker cannot take it back", str(error))
+            _warn(conn, "keeps a failed message, because this broker cannot accept it for a retry", str(error))
         raise
     return _take_back_large(round_, conn, command) if answer is False else answer
 
@@ -133,7 +133,7 @@ def _take_back(round_: Round, conn: Connection, command: Command, *, at_once: bo
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     if not can_go_elsewhere and _has_expired(opened, header):
         # The message has expired while the consumer had it. Without an answer, one that always fails would hold up its queue for ever.
-        _warn(conn, "gives up a failed message that retention has deleted", f"{header.origin_msg_id} of group {header.group}")
+        _warn(conn, "drops a failed message that retention has deleted", f"{header.origin_msg_id} of group {header.group}")
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     round_.admission.check_replicas()
     _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
@@ -217,7 +217,11 @@ def _create_retry_topic(broker: BrokerProcess, header: ConsumerSendMsgBack, queu
     """Create a missing retry topic. Raises `RemoteProtocolError` without room, or with `needs_write` if it is read-only."""
     topic = retry_topic(header.group)
     if broker.topics.full and topic not in broker.topics:
-        raise RemoteProtocolError(f"there is no room for the topic {topic}: autoCreateTopicMax", ResponseCode.SYSTEM_ERROR)
+        raise RemoteProtocolError(
+            f"the topic {topic} cannot be created, because the broker has reached autoCreateTopicMax: delete unused topics, or raise that "
+            "setting",
+            ResponseCode.SYSTEM_ERROR,
+        )
     config = broker.topics.create(topic, queues, sys_flag=UNIT_SUBSCRIPTION if header.unit_mode else 0)
     if needs_write and not config.perm & WRITE:
         raise RemoteProtocolError(f"the topic[{topic}] sending message is forbidden", ResponseCode.NO_PERMISSION)

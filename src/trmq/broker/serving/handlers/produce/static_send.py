@@ -65,7 +65,7 @@ def _check_properties(topic: str, properties: dict[str, str], refused: tuple[str
     for name in sorted(properties.keys() & refused):
         if (name, properties[name]) != (DELAY, "0"):
             what = "delayed, transactional, lite or priority messages"
-            remark = f"the static topic {topic} takes no {what} (property {name}): use an ordinary topic"
+            remark = f"the static topic {topic} accepts no {what} (property {name}): use an ordinary topic"
             raise RemoteProtocolError(remark, ResponseCode.MESSAGE_ILLEGAL)
 
 

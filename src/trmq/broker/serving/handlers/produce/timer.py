@@ -99,7 +99,9 @@ def checkpoint(round_: Round, conn: Connection, command: Command) -> Answer:
     opened = round_.opened
     found = opened.timers.checkpoint()
     if found is None:
-        raise RemoteProtocolError("only a master that has read its timers has a checkpoint: ask it again", ResponseCode.SYSTEM_ERROR)
+        raise RemoteProtocolError(
+            "only a master that has loaded its scheduled messages has a timer checkpoint: ask the master again", ResponseCode.SYSTEM_ERROR
+        )
     corrections = opened.store_service.clock.corrections  # not an outage in doubt: the target's clock judges a moved timer's date
     fields = {CLOCK_STEPS: msgspec.json.encode(corrections.steps).decode()} if corrections.steps else None
     if fields and corrections.alone:
