@@ -100,7 +100,7 @@ class Rules:
             if len(group.members) >= MEMBERS_MAX:
                 group = replace(group, members=self.elector(group, now).present)
             if len(group.members) >= MEMBERS_MAX or self.state.brokers >= BROKERS_MAX:
-                limits = f"the controller keeps {MEMBERS_MAX} brokers of one name and {BROKERS_MAX} in all"
+                limits = f"the controller stores at most {MEMBERS_MAX} brokers of one name and {BROKERS_MAX} in all"
                 return refusal(Code.CONTROLLER_INVALID_REQUEST, f"{limits}: remove old ids with cleanBrokerMetadata")
             members = group.members | {id: Member(check_code.partition(";")[0], check_code)}
             group = replace(group, members=members, next_id=max(group.next_id, id + 1))
@@ -193,7 +193,7 @@ class Rules:
             # The group is older than the controller's state. A store that has not reported yet may be the last master's.
             if id != -1 and not request.designate_elect and (count := elector.missing(request.trmq_awaits)):
                 remedy = f"start them within {COMPARE_S:g} s, or choose the broker with the newest log with `trmq ha elect ADDRESS`"
-                waits = f"{name} ran before this controller knew it, and {count} of its stores have not reported their logs"
+                waits = f"{name} ran before this controller knew it, and {count} of its brokers have not reported their logs"
                 return refusal(Code.CONTROLLER_ELECT_MASTER_FAILED, f"{waits}: {remedy}")
             winner = elector.best(group.members) if id == -1 else id if request.designate_elect else elector.founder(id)
         elif elector.has_master and (id in (-1, group.master) or not request.designate_elect):
@@ -232,7 +232,9 @@ class Rules:
             return refusal(Code.CONTROLLER_BROKER_NOT_ALIVE, f"broker {min(dead)} of {name} sends no heartbeats to the controller")
         # A slave has a new store, and the master may have seen only its former one catch up. The slave would join without the records.
         if empty := [id for id in ids if id not in group.in_sync and not self.elector(group, now).has_joined(id)]:
-            return refusal(Code.CONTROLLER_BROKER_NOT_ALIVE, f"broker {min(empty)} of {name} has a new store, and reports no record yet")
+            return refusal(
+                Code.CONTROLLER_BROKER_NOT_ALIVE, f"broker {min(empty)} of {name} has a new data directory, and reports no record yet"
+            )
         group = replace(group, in_sync=tuple(sorted(ids)), set_epoch=group.set_epoch + 1)
         return Decision(headers.AlterSyncStateSetResponse(group.set_epoch), set_of(group), self._event(group))
 
@@ -298,7 +300,7 @@ def _bad_move(elector: Elector, request: headers.RegisterToController) -> Decisi
     id = request.broker_id
     group = elector.group
     address = group.members[id].address
-    if_copy = "if this store is a copy, run `trmq store forget STORE brokerIdentity`"
+    if_copy = "if this data directory is a copy, run `trmq store forget STORE brokerIdentity`"
     taken = f"the broker at {address} has the id {id} of {group.name}"
     if elector.alive(id):
         return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"{taken}: {if_copy}; if the broker has moved, stop the old one")
@@ -308,7 +310,7 @@ def _bad_move(elector: Elector, request: headers.RegisterToController) -> Decisi
     if request.trmq_max_offset is None:
         return None
     if id in group.in_sync and elector.is_old_copy(id, request.trmq_max_offset, bool(request.trmq_rebooted)):
-        remedy = f"{if_copy}; else it joins when a master has dropped that id from its set"
+        remedy = f"{if_copy}; else it joins when a master has dropped that id from its SyncStateSet"
         return refusal(Code.SYSTEM_BUSY, f"{taken}, and may have a longer log: {remedy}")
     return None if request.trmq_rebooted else refusal(Code.CONTROLLER_INVALID_REPLICAS, f"{taken}: register again with trmqRebooted")
 

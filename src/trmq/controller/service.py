@@ -115,7 +115,7 @@ class Controller(Service):
             log.warning("%s", self.group.warning)
         name = f"controller-{self.group.me}"
         if self._host.disk.exists(f"dledger-{self.group.me}") and not self._host.disk.exists(f"{name}.log"):
-            log.warning("the folder dledger-%s of Apache's controller is not read: the brokers must register again", self.group.me)
+            log.warning("the directory dledger-%s of Apache's controller is not read: the brokers must register again", self.group.me)
         self._host.disk.lock(f"{name}.lock")
         try:
             await self._settings.load()
@@ -130,7 +130,7 @@ class Controller(Service):
         """Put the settings into effect, after they were loaded or an admin command has changed them."""
         self.config = self._settings.config
         if (unclean := self.config.enable_elect_unclean_master) != self._rules.unclean:
-            log.warning("an admin command has set %s=%s, which outlasts a restart", UPDATABLE, str(unclean).lower())
+            log.warning("an admin command has set %s=%s, which stays in effect after a restart", UPDATABLE, str(unclean).lower())
             self._rules.unclean = unclean
 
     async def _start_raft(self, nursery: trio.Nursery, path: str) -> None:
@@ -267,7 +267,7 @@ class Controller(Service):
         """Check the size of the request's body, decode it in steps, and return the job that decides the request."""
         size_max = min(BODY_BYTES_MAX, self.config.request_body_bytes_max)
         if len(command.body) > size_max:
-            remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have {size_max}"
+            remark = f"the body has {len(command.body)} bytes, requests of type {command.code} may have at most {size_max}"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
         if command.code == RequestCode.CONTROLLER_GET_SYNC_STATE_DATA:
             names = yield from decode_in_steps(command.body, list[str])

@@ -56,7 +56,9 @@ class Settings:
 def _changed(config: ControllerConfig, body: bytes) -> ControllerConfig:
     """Apply `key=value` lines. Raises `RemoteProtocolError` if one is refused."""
     if len(body) > CHANGE_CHARS_MAX:
-        raise RemoteProtocolError(f"a change of the configuration may have {CHANGE_CHARS_MAX} bytes", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"a change of the configuration may have at most {CHANGE_CHARS_MAX} bytes", ResponseCode.INVALID_PARAMETER
+        )
     try:
         for entry in parse_properties(body.decode(errors="replace")):
             if entry.key != UPDATABLE:

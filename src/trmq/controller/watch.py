@@ -110,15 +110,22 @@ class MasterWatch:
         before = before or BrokerGroup(group.name, group.cluster)
         if group.master_epoch == before.master_epoch:
             if group.set_epoch != before.set_epoch:
-                log.info("%s has the SyncStateSet %s", group.name, list(group.in_sync))
+                log.info("broker group %s has the SyncStateSet %s", group.name, list(group.in_sync))
             return
         if group.master is None:
             self.elections_without_master += 1
-            log.warning("%s has no master: start one of its brokers %s", group.name, list(group.in_sync or group.members))
+            log.warning("broker group %s has no master: start one of its brokers %s", group.name, list(group.in_sync or group.members))
         else:
             self.elections_with_master += 1
             level = logging.WARNING if before.master_epoch else logging.INFO
-            log.log(level, "%s has the master %d at %s in epoch %d", group.name, group.master, group.master_address, group.master_epoch)
+            log.log(
+                level,
+                "broker group %s has the master %d at %s in epoch %d",
+                group.name,
+                group.master,
+                group.master_address,
+                group.master_epoch,
+            )
             now = self.now()
             if not before.master_epoch:
                 self._rules.liveness.expect(group.name, now)

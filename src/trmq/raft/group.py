@@ -86,7 +86,10 @@ class Group:
         if (data := read_file(disk, path)) is None:
             return None
         is_in_store = path.startswith("trmq/")  # and not in a controller's folder
-        anew = f"{forget(path) if is_in_store else 'start with an empty folder'}, and this member joins again when all others are reachable"
+        anew = (
+            f"{forget(path) if is_in_store else 'start with an empty data directory'}, and this member joins again when all others are "
+            "reachable"
+        )
         try:
             found = decode(data)
         except ValueError as error:

@@ -19,7 +19,9 @@ def objection(group: Group, wanted: Group, answering: Collection[str], applicant
     """
     changed = {member for member, _ in group.addresses.items() ^ wanted.addresses.items()}
     if len(changed) != 1 or len(group.addresses) == len(wanted.addresses):
-        return f"the list is {group.peers}: add or remove exactly one member, and keep the addresses of the others"
+        return (
+            f"the present list of controller nodes is {group.peers}: add or remove exactly one member, and keep the addresses of the others"
+        )
     (member,) = changed
     silent = sorted(wanted.addresses.keys() - {group.me, member, *answering})
     if member in group.addresses:
@@ -28,5 +30,5 @@ def objection(group: Group, wanted: Group, answering: Collection[str], applicant
     if silent:
         return f"a new member must hear from all others: start or remove {', '.join(silent)} first"
     if applicant != (member, wanted.peers):
-        return f"{member} has not called yet: start it with an empty folder and {group.keys}Peers={wanted.peers}"
+        return f"{member} has not contacted the leader yet: start it with an empty data directory and {group.keys}Peers={wanted.peers}"
     return None

@@ -108,15 +108,15 @@ class Peers(Service):
             if (told.group, told.peers) == (wanted.name, wanted.metadata):
                 if not told.awaited:
                     return None
-                return f"{member} could not vote, because it has not heard from {told.awaited}: connect them, with one version of trmq"
+                return f"{member} could not vote, because it has not heard from {told.awaited}: connect them, with the same version of trmq"
             problem = "the server there has another group or list"
         except TrmqError as error:
             problem = str(error)
         if address not in self._members:
             self._client.abandon(address)
         return (
-            f"{wanted.me} does not reach {wanted.entry(member)} ({problem}): check the address, and start {member} with an empty folder "
-            f"and {wanted.keys}Peers={wanted.peers}"
+            f"{wanted.me} does not reach {wanted.entry(member)} ({problem}): check the address, and start {member} with an empty data "
+            f"directory and {wanted.keys}Peers={wanted.peers}"
         )
 
     async def serve(

@@ -205,7 +205,10 @@ class Reconfiguration:
         unheard = LANES if set(members).isdisjoint(self.roster.members) else 0
         generation = next_generation(max(known_generation, self.generation) + unheard, int(me[1:]), numbers)
         if generation > GENERATION_MAX:
-            raise ConfigError("this group has no generation left for a forced switch: run `trmq ha retire`, and restore its backup")
+            raise ConfigError(
+                "this group has reached the highest possible number (generation) of a forced switch: run `trmq ha retire`, and restore "
+                "its backup"
+            )
         election.see_term(first_term(generation), now)
         self._use(replace(self.roster.changed(members, (), retires=True), term=first_term(generation)), now)
 

@@ -55,7 +55,7 @@ class VoterPeers(Peers):
         verdict = self.voters.hear(message, view, trio.current_time())
         if verdict is Verdict.FOREIGN:
             if view.founded:
-                return f"its store belongs to another group with the name {group.name}: correct its {group.keys}Peers, or stop it"
+                return f"its data directory belongs to another group with the name {group.name}: correct its {group.keys}Peers, or stop it"
             return f"it has {group.keys}Peers={header.peers[:500]}, not {group.peers}: give all members the same ids"
         if verdict is Verdict.HEARD:
             return None

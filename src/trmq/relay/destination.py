@@ -83,7 +83,9 @@ class Destination:
             self.is_unreachable = False
             self._move_kept_links()
             self.end_copying()
-            log.info("port %d leads to %s, broker %d of %s", self.port, address or "nobody", self.broker_id, self.group)
+            log.info(
+                "port %d now forwards to %s (broker %d of broker group %s)", self.port, address or "nobody", self.broker_id, self.group
+            )
 
     def set_shadow(self, is_shadow: bool) -> None:
         if is_shadow != self.is_shadow:
@@ -197,7 +199,7 @@ class Dialler:
 
 async def _dial(address: str, connect: Connect) -> trio.abc.Stream:
     if not address:
-        raise OSError("no name server lists one")
+        raise OSError("no name server lists its address")
     with trio.move_on_after(DIAL_S):
         return await connect(parse_address(address))
     raise OSError(f"no connection within {DIAL_S:g} s")

@@ -165,7 +165,7 @@ class KeptLink:
         self._moved_at_last_look = moved if waits_for_client else None
         is_stalled = waits_for_client and before is not None and moved - before < READ_BYTES
         if is_stalled and (self._rooms.requests.is_tight or self._rooms.answers.is_tight):
-            self._fail("the client has stalled within a frame, and others wait for memory (bufferBytesMax)")
+            self._fail("the client has stalled within a frame, and other connections wait for memory (bufferBytesMax)")
         elif now > max(self._heard_at, self._wrote_at) + self._config.server_channel_max_idle_time_seconds or self._is_left(now):
             self._following.cancel()
 
@@ -299,7 +299,11 @@ class KeptLink:
         room.used -= self._heartbeat_bytes
         if room.used + memberships.size > room.size:
             memberships.give_up()
-            self._destination.warn("heartbeats", "its heartbeats find no room; that happens at the next failover: raise bufferBytesMax")
+            self._destination.warn(
+                "heartbeats",
+                "the proxy has no memory left to keep the client's heartbeats; the connection is closed at the next failover: raise "
+                "bufferBytesMax",
+            )
         self._heartbeat_bytes = memberships.size
         room.used += memberships.size
 

@@ -123,7 +123,7 @@ class NamePort(Service):
         if command.code not in self._handlers and command.code not in CHANGES:
             raise RemoteProtocolError(f" request type {command.code} not supported", ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
         if len(command.body) > self._body_bytes_max:
-            remark = f"the body has {len(command.body)} bytes, and may have {self._body_bytes_max} (requestBodyBytesMax)"
+            remark = f"the body has {len(command.body)} bytes, and may have at most {self._body_bytes_max} (requestBodyBytesMax)"
             raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
         # An application that starts may ask for hundreds of routes. A name server refuses none of them, so here they wait.
         if len(conn.jobs) >= self._jobs_max:
@@ -144,7 +144,7 @@ class NamePort(Service):
             route = keep_zone(route, header.zone_name)
         served = await self._served(conn.local, [group.broker_name for group in route.broker_datas if group.broker_addrs])
         if not served:
-            raise RemoteProtocolError(f"the proxy has no port for a broker of the topic {header.topic}; its log says why")
+            raise RemoteProtocolError(f"the proxy has no port for a broker of the topic {header.topic}; the proxy's log says why")
         # This client uses TLS, which will pass through to the brokers and hide its pops. So its route may name a slave as the master only
         # if that slave is trmq's (see `StandIns`).
         if self._passes_tls and isinstance(conn.stream, Accepted) and conn.stream.tls is not None:

@@ -140,7 +140,7 @@ class Watch:
             return
         self._answered = True
         if self._failures.pop(server, None) is not None:
-            log.info("name server %s:%d answers", *server)
+            log.info("name server %s:%d answers again", *server)
         self._directory.report(server, report, trio.current_time())
 
     async def _ask(self, server: Address) -> Report:
@@ -182,7 +182,7 @@ class Watch:
                     raise
                 # The proxy's file has missed a change of the brokers' secret. Its own clients can still be served.
                 notices.refuses_entry = True
-                log.warning("name server %s:%d does not tell other proxies of this one: %s", *server, error)
+                log.warning("name server %s:%d does not tell other proxies about this proxy: %s", *server, error)
         return await call(self._remoting, address=server, code=code, fields={WITH_DOWN: "true"}, body=b"", timeout=API_TIMEOUT)
 
     def _failed(self, server: Address, error: TrmqError) -> None:

@@ -145,7 +145,7 @@ class Dispatcher:
     def _repair(self, error: CorruptRecord | CorruptIndex) -> TruncationNeeded:
         """Return the `TruncationNeeded` that repairs this damage, for the caller to raise."""
         if isinstance(error, CorruptIndex):
-            logger.warning("a queue is damaged and will be built again from the log: %s", error)
+            logger.warning("a consume queue is damaged and will be built again from the log: %s", error)
         elif isinstance(error, Unreadable):
-            logger.warning("an index cannot be read, so the store is opened again: %s", error)
+            logger.warning("an index cannot be read, so the message store is reopened: %s", error)
         return repair_for(error, self._follower.store.confirm)

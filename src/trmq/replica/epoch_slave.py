@@ -87,7 +87,7 @@ class EpochSlave(Slave):
                 received += data
                 if (welcome := decode_welcome(received)) is not None:
                     return welcome
-        raise CannotFollow(f"the master at {master.name} did not answer the handshake: its log says why")
+        raise CannotFollow(f"the master at {master.name} did not answer the handshake: the master's log output says why")
 
     def _new_session(self, master: MasterAddress) -> SlaveSession:
         if not self._failover.is_current(master.epoch):

@@ -34,7 +34,7 @@ TAIL_BYTES = 64 * 1024
 """A slave's digest covers at most this many bytes at the end of its log."""
 TAIL_BYTES_MAX = 1 << 20
 """The master refuses a request whose digest covers more."""
-RESYNC = "stop it and run `trmq store resync` on its store"
+RESYNC = "stop this slave and run `trmq store resync` on its data directory"
 EXPIRED = ResponseCode.PULL_OFFSET_MOVED
 """The code of the refusal for a slave that fits this master, but needs records that have expired."""
 
@@ -82,22 +82,23 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
 
     Raises `CannotFollow` if the operator must decide: a log is damaged, the logs share no record, or the slave was no master.
     """
-    ends = f"this slave's log ends at {end}, that of its master at {master} at {master_end}"
+    ends = f"this slave's log ends at offset {end}, and the log of its master at {master} ends at {master_end}"
     if common == end <= master_end:
         raise CannotFollow(
-            f"{ends}, both have the record that ends at {common}, but the bytes before it differ: one of the two logs is damaged; "
-            f"`trmq store check` says which (stop the broker first); if it is this one, {RESYNC}"
+            f"{ends}, both have the record that ends at {common}, but the bytes before it differ: one of the two logs is damaged; `trmq "
+            f"store check` says which (stop the broker first); if it is this slave's, {RESYNC}"
         )
     if common is None or not was_master:
         shared = "they have no record in common" if common is None else f"they are the same up to {common} only"
         if end <= master_end:  # a promotion would give up more than it saves
             raise CannotFollow(
-                f"{ends}, and {shared}: the master lacks a part of this slave's log, but has more of its own; to let this slave follow, "
-                f"{RESYNC}, which keeps its log in a folder"
+                f"{ends}, and {shared}: the master lacks a part of this slave's log, but has more records that this slave lacks; to let "
+                f"this slave follow, {RESYNC}, which keeps its log in a separate directory"
             )
         raise CannotFollow(
-            f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, "
-            f"brokerId=0) to keep it, or {RESYNC} to give it up; a master that steps back keeps its own part only in a tail file"
+            f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, brokerId=0) "
+            f"to keep that part, or {RESYNC} to give it up; a master that becomes a slave keeps the records that only it has in a tail "
+            "file, outside its log"
         )
     return TruncationNeeded(common, f"{ends}; both are the same up to {common}", diverged=True)
 
@@ -162,7 +163,9 @@ class SlaveJoin:
         """
         last = await self.records.last()
         if not await self.records.is_last(last):
-            raise CannotFollow(f"{reason}; a damaged record hides the age of this slave's last messages; to give them up, {RESYNC}")
+            raise CannotFollow(
+                f"{reason}; the age of this slave's last messages is unknown, because a record is damaged; to give them up, {RESYNC}"
+            )
         if last is not None and not has_expired(await self.records.store_ms(last)):
             raise CannotFollow(
                 f"{reason}; this slave may have the only copy of its messages, so it copies everything again when they have expired "
@@ -176,7 +179,8 @@ class SlaveJoin:
         _, free = self._store.disk.space("")
         if needed > free:
             raise CannotFollow(
-                f"{truncation}, and the disk has no room to save the {needed} bytes of the diverged tail: {free} are free, make room on it"
+                f"{truncation}, and the disk has no room to save the {needed} bytes that the master lacks: {free} are free, so free some "
+                "space"
             )
         return truncation
 
@@ -205,7 +209,11 @@ def answer_join(
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
     # This master never had the records at the slave's end. They have not expired, so the slave must keep its log.
     if lacks_from is not None and lacks_from < join.max_offset < log.min_phy:
-        refused(name, complaint := f"its log ends at {join.max_offset}, and this master lacks the records between that and {log.min_phy}")
+        refused(
+            name,
+            complaint
+            := f"the slave's log ends at {join.max_offset}, and this master lacks the records between that offset and {log.min_phy}",
+        )
         raise RemoteProtocolError(complaint, ResponseCode.NO_PERMISSION)
     if 0 < join.max_offset < log.min_phy:
         refused(name, complaint := expired(join.max_offset, log.min_phy))
@@ -218,9 +226,10 @@ def answer_join(
     if verdict == "diverged" and (since := _after_placeholders(log, join)) is not None:
         return JoinResponse("shorter tail", 0, since, log.max_phy)
     if verdict in ("longer", "diverged"):
-        ends = f"it ends at {join.max_offset}, the master's at {log.max_phy}"
+        differ = "" if verdict == "longer" else ", but their bytes differ"
+        ends = f"the slave's log ends at offset {join.max_offset}, the master's at {log.max_phy}{differ}"
         outlook = "; after an election that is usual, and the slave removes these records by itself" if sessions.config.elects else ""
-        refused(name, f"its log has records that the master lacks, so it is not a copy ({ends}){outlook}")
+        refused(name, f"the slave has records that the master lacks, so its log is not a copy of the master's ({ends}){outlook}")
     token = sessions.admit(identity_of(join), ip) if verdict == "follow" else 0
     if token:
         sessions.slave_begins_at(join.min_offset)
@@ -273,14 +282,20 @@ def _wrong_settings(sessions: MasterSessions, join: Join) -> str | None:
         ("mappedFileSizeCommitLog", sessions.log.segment_size, join.segment_size),
     ):
         if ours != theirs:
-            return f"its {key} is {theirs}, this master's {ours}: set {key}={ours} on the slave"
+            return f"the slave's {key} is {theirs}, this master's {ours}: set {key}={ours} on the slave"
     if join.broker_id <= 0:
         return f"a slave needs a brokerId above 0, it has {join.broker_id}"
     other = sessions.connected(join.broker_id)
     if other is not None and other.store_id != join.store_id and other.address == join.broker_addr:
-        return f"the former broker at {other.address} still counts as connected: if this one replaces it, wait some seconds; else stop one"
+        return (
+            f"the master still counts the former broker at {other.address} as connected: if the new broker replaces it, wait some "
+            "seconds; otherwise stop one of the two"
+        )
     if other is not None and (other.store_id, other.address) != (join.store_id, join.broker_addr):
-        return f"brokerId={join.broker_id} is held by the slave at {other.address}: give this one another brokerId"
+        return (
+            f"brokerId={join.broker_id} is in use by the slave at {other.address}: if the new slave replaces that one, wait until the "
+            "master has dropped the old connection; otherwise give the new slave another brokerId"
+        )
     return None
 
 

@@ -119,7 +119,12 @@ class _SlaveConnection:
             session.end.reply = b""
             await self._stream.send_all(reply)
         if begins:
-            logger.info("slave %s follows from offset %d of %d", session.name, session.end.next_offset, self._sessions.log.max_phy)
+            logger.info(
+                "slave %s follows from offset %d; this master's log ends at %d",
+                session.name,
+                session.end.next_offset,
+                self._sessions.log.max_phy,
+            )
             self._wake_writer.set()
 
     def push(self) -> None:
@@ -333,7 +338,7 @@ class Master:
         """Count and log the refusal of a peer, at the HA port or when it asked to join."""
         self.refused += 1
         self._last_refused = name
-        self.last_refusal = f"HA peer {name} refused: {reason}"
+        self.last_refusal = f"this master refused replication to {name}: {reason}"
         if self._repeats.is_new(self.last_refusal, trio.current_time()):
             logger.warning("%s", self.last_refusal)
 

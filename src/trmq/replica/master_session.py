@@ -136,7 +136,7 @@ class MasterSession:
             except Damaged as damaged:
                 # Consumers of all queues would wait for this slave. An elected master needs its report, to tell what is committed.
                 if damaged.is_lasting and not self._config.elects:
-                    raise PeerRefused(f"it needs a record without a sound copy: {damaged}") from None
+                    raise PeerRefused(f"it needs a record without an intact copy: {damaged}") from None
                 raise
         body = checked[:size]
         self.end.next_offset += len(body)
@@ -299,7 +299,7 @@ class MasterSessions:
             raise PeerRefused(self._why_token(session.peer[0]))
         other = self.connected(handshake.broker_id)
         if other is not None and other.store_id:
-            raise PeerRefused(f"it names brokerId={handshake.broker_id}, which the slave at {other.address} has")
+            raise PeerRefused(f"it uses brokerId={handshake.broker_id}, which the slave at {other.address} has already")
         if other is None and len(self.replicas.identified) >= SLAVES_MAX:
             raise PeerRefused(TOO_MANY)
         return SlaveIdentity(handshake.broker_id, session.peer[0], "", handshake.from_last_file)

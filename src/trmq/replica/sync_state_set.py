@@ -232,7 +232,7 @@ class SyncStateSet(CommitRule):
         """Why a send must be refused now, or None. `TooFewCopies` is a string too: it only selects another response code."""
         least = self._config.min_in_sync_replicas
         if len(self.members) < least:
-            return TooFewCopies(f"the SyncStateSet has {len(self.members)} brokers, minInSyncReplicas={least}")
+            return TooFewCopies(f"the SyncStateSet has {len(self.members)} brokers, fewer than minInSyncReplicas={least}")
         if self.is_cut_off:
             return "this master reaches neither the controller nor its whole SyncStateSet, so another broker may be the master by now"
         return None

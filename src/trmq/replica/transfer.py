@@ -47,10 +47,10 @@ _FRONT = struct.Struct(">III16xqi44xi")  # size, magic, body CRC, own offset, fl
 _BODY_SIZE = struct.Struct(">i")
 TOPICS_MAX = 10_000
 """The size of the cache of checked topic names."""
-NEW_COPY = "a trmq slave copies everything again by itself; for Apache's, run `trmq store resync` on its store"
+NEW_COPY = "a trmq slave copies everything again by itself; for Apache's, run `trmq store resync` on its data directory"
 DAMAGED = (
-    "the master's record at offset {} is damaged, {}: run `trmq store check` on the master's store; if it is damaged there, make an "
-    "undamaged slave the master"
+    "the master's record at offset {} is damaged, {}: run `trmq store check` on the master's data directory; if it is damaged there, "
+    "make an undamaged slave the master"
 )
 _crc32 = zlib.crc32
 _PREFIX = struct.Struct(">II")

@@ -68,7 +68,7 @@ class WritePolicy:
         """Why a send that waits for slaves must not be stored now (P-ACK-5), or None."""
         least = self._config.min_in_sync_replicas
         if self.gated and (found := self.in_sync()) < least:
-            return TooFewCopies(f"{found} copies are in sync, minInSyncReplicas={least}")
+            return TooFewCopies(f"{found} copies are in sync, fewer than minInSyncReplicas={least}")
         return None
 
     def confirm(self, store: Store) -> None:

@@ -90,8 +90,10 @@ def test_a_slave_ahead_of_its_master_follows_again_after_a_resync(group: Group) 
         "the slave says what is wrong",
         pause=COMMAND_PAUSE_S,
     )
-    assert f"this slave's log ends at {ahead}" in problem
-    assert "make this slave the master (brokerRole, brokerId=0) to keep it, or stop it and run `trmq store resync`" in problem
+    assert f"this slave's log ends at offset {ahead}" in problem
+    assert (
+        "make this slave the master (brokerRole, brokerId=0) to keep that part, or stop this slave and run `trmq store resync`" in problem
+    )
     assert group.cli("store", "resync", group.folder / "s", "--yes").code == 2, "it runs"
     group.end(slave)
     assert group.cli("store", "resync", group.folder / "s", "--yes").code == 0

@@ -80,7 +80,7 @@ async def test_a_copy_of_a_running_slave_does_not_follow_in_its_name(autojump_cl
         assert await made.send(master, b"1") == [OK]
         await trio.sleep(1)
         assert (made[slave].round.replication.link_is_up, copy.round.replication.link_is_up) == (True, False)
-        assert "if this store is a copy" in copy.failover.problem
+        assert "if this data directory is a copy" in copy.failover.problem
 
 
 @pytest.mark.slow
@@ -92,7 +92,7 @@ async def test_a_copy_of_a_running_broker_stops_before_it_can_get_the_id(autojum
         copy = made.world.host("broker-copy")
         copy.disk = original.host.disk.clone().crash("kill")
         made.cut("copy", f"broker-{master}")
-        with pytest.raises(ConfigError, match="if this store is a copy"), trio.fail_after(15):
+        with pytest.raises(ConfigError, match="if this data directory is a copy"), trio.fail_after(15):
             await Broker(copy, original.configured.config).run()
 
 

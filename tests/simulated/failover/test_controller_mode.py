@@ -191,7 +191,7 @@ async def test_a_copy_of_the_masters_store_does_not_start(autojump_clock, seed):
         copy = made.world.host("broker-copy")
         copy.disk = made[master].host.disk.clone().crash("kill")
         config: BrokerConfig = made[master].configured.config
-        with pytest.raises(ConfigError, match="this store is a copy"), trio.fail_after(5):
+        with pytest.raises(ConfigError, match="this data directory is a copy"), trio.fail_after(5):
             await Broker(copy, config).run()
         assert await made.send(master, b"1") == [OK]
 

@@ -126,7 +126,7 @@ async def test_a_transfer_that_cannot_succeed_says_why(autojump_clock, caplog):
         away, stopping = made.others(master)
         made[stopping].opened.replica.stop_began()
         await trio.sleep(0.3)
-        with pytest.raises(RemoteRefused, match=f"n{stopping} takes no transfer now"):
+        with pytest.raises(RemoteRefused, match=f"n{stopping} cannot become the master now"):
             await mq.admin.elections.transfer(made.lab.address(master), made.lab.address(stopping))
         assert await made.send(master, b"x") == [OK]
         made.cut(away)

@@ -72,7 +72,7 @@ async def test_a_last_master_that_starts_too_late_keeps_its_log_and_says_why(aut
         await made.start("0")
         await trio.sleep(5)
         assert made.log("0")
-        assert "make this slave the master (stop the other brokers, then `trmq ha forget`" in caplog.text
+        assert "make this slave the master (stop the other brokers, then remove their ids with `trmq ha forget`" in caplog.text
 
 
 async def leave_one_behind(made: Group) -> tuple[str, str]:
@@ -118,7 +118,7 @@ async def test_slaves_that_began_with_the_last_file_copy_the_whole_log_before_th
         await trio.sleep(10)
         made.crash("0")
         assert (await made.read(await made.master()))[:1] == [b"old"]
-        assert "another slave has all its own: this broker drops its log" in caplog.text
+        assert "another slave has all records of this broker: this broker drops its log" in caplog.text
 
 
 @pytest.mark.slow
@@ -133,7 +133,11 @@ async def test_slaves_without_room_for_the_older_records_follow_with_the_log_the
         assert await move(made, "0", mode) == "0"
         assert await made.send("0", b"new") == [OK]
         await trio.sleep(30)
-        assert (made["1"].store.min_phy > 0, made["2"].store.min_phy > 0, "its disk has room" in caplog.text) == (True, True, True)
+        assert (made["1"].store.min_phy > 0, made["2"].store.min_phy > 0, "this broker's disk has room" in caplog.text) == (
+            True,
+            True,
+            True,
+        )
 
 
 @pytest.mark.slow

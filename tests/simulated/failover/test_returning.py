@@ -159,7 +159,7 @@ async def test_a_slave_keeps_its_log_at_the_master_of_another_group(autojump_clo
         address = f"{two.lab.world.host('broker-a').ip}:{two.lab.brokers['a'].address[1] + 1}"
         slave = await two.slave(broker_name="b", ha_master_address=address, file_reserved_time=0, **SMALL)
         await trio.sleep(10)
-        assert "its brokerName is b" in slave.round.replication.report()["haProblem"]
+        assert "the slave's brokerName is b" in slave.round.replication.report()["haProblem"]
         assert await bodies(two, "a1") == [b"old"]
 
 

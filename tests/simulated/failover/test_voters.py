@@ -136,7 +136,7 @@ async def test_a_change_that_is_unsafe_or_mistyped_is_refused_and_changes_nothin
         await refuses(made.peers + ";x-h:1", "such as n0")
         await refuses(made.listed("01234"), "exactly one")
         await refuses(made.listed(dead + alive), "is the master")
-        await refuses(made.listed("0123"), "n3 has not called yet")
+        await refuses(made.listed("0123"), "n3 has not contacted the leader yet")
         made.world.host("broker-3")
         await made.start("3", dleger_peers=made.listed("0123"), mapped_file_size_commit_log=1 << 15)
         await refuses(made.listed("0123"), "n3 has not copied the log")
@@ -187,7 +187,7 @@ async def test_the_former_machine_of_a_voter_does_not_elect_with_a_lagging_one(a
         made.crash(master)
         made.crash(successor)
         await made.start(lagging)
-        await refused(made, replaced, made.peers, "another store has become the voter")
+        await refused(made, replaced, made.peers, "another data directory has become the voter")
         await made.start(master)
         assert await made.read(await made.master()) == [b"1"]
 

@@ -252,7 +252,7 @@ async def test_a_body_that_does_not_match_its_checksum_is_refused_before_it_coun
             found = near.feed(piece)
             taken.append(len(found[1]) if found else 0)
 
-    with pytest.raises(PeerRefused, match=f"record at offset {ends[1]} is damaged.*`trmq store check` on the master's store"):
+    with pytest.raises(PeerRefused, match=f"record at offset {ends[1]} is damaged.*`trmq store check` on the master's data directory"):
         feed()
     assert sum(taken) == (0 if whole else ends[1]), "what stands before it may be kept, itself and what follows not"
 

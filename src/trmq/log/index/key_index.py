@@ -39,7 +39,7 @@ from trmq.message import java_hash_extend
 
 logger = logging.getLogger("trmq.broker")
 
-MAY_MISS = "a query by key can miss messages until the store is opened again"
+MAY_MISS = "a query by key can miss messages until the message store is opened again"
 """The end of the warning about damage in an open store that no broker watches."""
 INDEX_SLOTS = 5_000_000
 """Hash slots in each file."""

@@ -374,5 +374,6 @@ def load_epochs(disk: Disk) -> EpochList:
         return EpochList.decode(content) if content else EpochList()
     except (ValueError, Unreadable) as error:
         raise StoreMismatch(
-            f"{PATH} in the store cannot be read: {error}; start this broker with an empty store, and it copies the log from its master"
+            f"{PATH} in the data directory cannot be read: {error}; start this broker with an empty data directory, and it copies the log "
+            "from its master"
         ) from None

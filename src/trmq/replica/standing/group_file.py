@@ -72,7 +72,7 @@ class GroupFile:
             content = read_file(store.disk, PATH)
             self.known = self._saved = Known() if content is None else msgspec.json.decode(content, type=Known)
         except (ValueError, Unreadable) as error:
-            raise StoreMismatch(f"{PATH} in the store cannot be read ({error}): {forget(PATH)} to start without it") from None
+            raise StoreMismatch(f"{PATH} in the data directory cannot be read ({error}): {forget(PATH)} to start without it") from None
 
     @property
     def is_empty(self) -> bool:
@@ -164,17 +164,20 @@ class GroupFile:
         if (behind := self.known.master_end - store.max_phy) > 0:
             lacks.append(f"at least the last {behind} bytes of its master's log")
         if self.known.lacks_tables:
-            lacks.append("a new copy of its master's tables")
+            lacks.append("a new copy of its master's metadata")
         if self._handed_over and not lacks:
-            return "this broker has everything until its master handed over; it lacks messages and changes only if a master has run since"
+            return (
+                "this broker has everything up to its master's leadership transfer; it lacks messages and changes only if another master "
+                "has run since"
+            )
         certain = f"lacks {' and '.join(lacks)}, and " if lacks else ""
         # If the slave lacks tables, it may also lack older changes that have no records. Then the last record's time says nothing.
         is_dated = store.max_phy and store.last_store_ms and not self.known.lacks_tables
         last = datetime.fromtimestamp(store.last_store_ms // 1000, UTC)
         since = f" after {last:%Y-%m-%d %H:%M:%S} UTC, the time of its last record" if is_dated else ""
         return (
-            f"this broker {certain}may lack the messages and changes that the former master took{since}: repeat such changes of users, "
-            "rights, topics, groups and settings, and such purges"
+            f"this broker {certain}may lack the messages and changes that the former master accepted{since}: repeat the purges and the "
+            "changes of users, permissions, topics, consumer groups and settings that were made then"
         )
 
     async def save(self) -> None:

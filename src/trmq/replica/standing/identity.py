@@ -81,9 +81,9 @@ class Identity(Body):
         if self.broker_name in ("", config.broker_name):
             return None
         return (
-            f"this store belonged to broker {self.broker_name}, and now serves as {config.broker_name}: clients see other queues, so "
-            "broadcasting consumers lose their offsets, and earlier recall handles and transactions name a broker that is gone; "
-            f"to undo this, set brokerName={self.broker_name} (the default is the host's name, which changes with a container)"
+            f"this data directory belonged to broker {self.broker_name}, and now serves as {config.broker_name}: clients see other "
+            "queues, so broadcasting consumers lose their offsets, and earlier recall handles and transactions name a broker that is "
+            f"gone; to undo this, set brokerName={self.broker_name} (the default is the host's name, which changes with a container)"
         )
 
     def in_role(self, config: BrokerConfig, boot_id: str, *, demoted: bool) -> Identity:
@@ -121,7 +121,7 @@ def load_identity(host: Host) -> Identity:
         text = load_json_text(host.disk, PATH)
         found = Identity() if text is None else decode_body(text, Identity)
     except RemoteProtocolError as error:
-        raise StoreMismatch(f"{PATH} in the store cannot be read: {error}; {forget(PATH)} to start without it") from None
+        raise StoreMismatch(f"{PATH} in the data directory cannot be read: {error}; {forget(PATH)} to start without it") from None
     if not found.store_id:
         found.store_id = f"{host.random.getrandbits(96):024x}"
     return found

@@ -50,7 +50,9 @@ class LostTail:
             if (content := stand_in or read_file(disk, PATH)) is not None:
                 self.former = msgspec.json.decode(content, type=FormerEnd)
         except (ValueError, Unreadable) as error:
-            raise StoreMismatch(f"{PATH} in the store cannot be read ({error}): run `trmq store resync` on this store") from None
+            raise StoreMismatch(
+                f"{PATH} in the data directory cannot be read ({error}): run `trmq store resync` on this data directory"
+            ) from None
 
     @property
     def refusal(self) -> str | None:

@@ -208,13 +208,17 @@ class Voter:
         election = self._election
         if election.empty_majority:
             return (
-                f"{', '.join(election.empty_majority)} have returned with empty stores, so acknowledged messages may be lost: "
-                "bring one of their stores back, or consent with `trmq ha switch --force`"
+                f"{', '.join(election.empty_majority)} have returned with empty data directories, so acknowledged messages may be lost: "
+                "bring one of their former data directories back, or confirm the possible loss with `trmq ha switch --force`"
             )
         if election.awaited:
-            why = "(dLegerPeers)" if election.awaited[0] in election.members else "(standbyPeers): start these, or remove that key for now"
+            why = (
+                "(dLegerPeers)"
+                if election.awaited[0] in election.members
+                else ("(standbyPeers): start these, or remove that setting for now")
+            )
             if any(member in self._retired() for member in election.awaited):
-                why = "(a former voter may have the log): start these, with empty stores only if theirs are gone"
+                why = "(a former voter may have the log): start these, with empty data directories only if theirs are gone"
             return f"this voter is new, so it waits until it reaches {', '.join(election.awaited)} {why}"
         if election.leader:
             return ""
@@ -224,9 +228,9 @@ class Voter:
                 "if you have restored the group instead, run `trmq ha retire` with --force"
             )
         if election.me not in election.members:
-            return f"{election.me} is no voter, and finds no master among {', '.join(election.members)}"
+            return f"{election.me} is not a voter, and finds no master among {', '.join(election.members)}"
         if election.fitness.rebooted:
-            return f"this voter may lack records after a reboot or a move, so an election waits up to {COMPARE_S:g} s for all"
+            return f"this voter may lack records after a reboot or a move, so an election waits up to {COMPARE_S:g} s for all voters"
         return "no majority of dLegerPeers has elected a master"
 
     def with_address(self, message: Message) -> Message:

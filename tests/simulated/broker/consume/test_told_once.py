@@ -36,4 +36,4 @@ async def test_a_slave_that_is_no_copy_says_so_once(autojump_clock: MockClock, c
         for _ in range(10):
             await put(client)
             await trio.sleep(1)
-        assert [caplog.text.count(words) for words in ("no record in common", "it is not a copy")] == [1, 1]
+        assert [caplog.text.count(words) for words in ("no record in common", "its log is not a copy")] == [1, 1]

@@ -263,7 +263,7 @@ async def test_below_the_minimum_nothing_is_stored(autojump_clock: MockClock) ->
         end = master.store.max_phy
         for answer in (await put(client), await put(client, DELAY="1"), await client.send("T", b"", code=320, batch=True)):
             assert answer.code == ResponseCode.SYSTEM_ERROR
-            assert "IN_SYNC_REPLICAS_NOT_ENOUGH: 1 copies are in sync, minInSyncReplicas=2" in (answer.remark or "")
+            assert "IN_SYNC_REPLICAS_NOT_ENOUGH: 1 copies are in sync, fewer than minInSyncReplicas=2" in (answer.remark or "")
         assert master.store.max_phy == end
         assert (await put(client, WAIT="false")).code == OK, "who does not wait is not refused"
 
@@ -305,7 +305,7 @@ async def test_a_peer_that_cannot_be_right_is_dropped_and_never_counts(words: li
                 pass
         assert master.round.replication.master is not None
         assert master.round.replication.master.refused == 1
-        assert master.round.replication.master.last_refusal.startswith("HA peer 10.")
+        assert master.round.replication.master.last_refusal.startswith("this master refused replication to 10.")
         assert (await put(client)).code == NO_SLAVE
 
 
@@ -381,9 +381,9 @@ JOIN = {
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
-        ({}, "brokerId=1 is held by the slave at 10.0.0.4:10911"),
-        ({"cluster_name": "D"}, "its brokerClusterName is D, this master's C: set brokerClusterName=C"),
-        ({"broker_name": "b"}, "its brokerName is b, this master's a"),
+        ({}, "brokerId=1 is in use by the slave at 10.0.0.4:10911"),
+        ({"cluster_name": "D"}, "the slave's brokerClusterName is D, this master's C: set brokerClusterName=C"),
+        ({"broker_name": "b"}, "the slave's brokerName is b, this master's a"),
         ({"broker_id": 0}, "a slave needs a brokerId above 0"),
         ({"broker_id": 2, "segment_size": 4096}, "mappedFileSizeCommitLog is 4096, this master's 1048576"),
         ({"broker_id": 2, "max_offset": 10, "tail_size": 1 << 30}, "tail of 1073741824 bytes"),
@@ -418,7 +418,7 @@ async def test_a_slave_that_knows_an_ha_address_only_is_looked_at_all_the_same(a
         assert "T" in two.lab.brokers["a1"].topics.table
         wrong = await two.slave(2, namesrv_addr="", ha_master_address=ha, broker_name="b")
         assert wrong.round.replication.slave is not None
-        assert "its brokerName is b, this master's a" in wrong.round.replication.slave.problem
+        assert "the slave's brokerName is b, this master's a" in wrong.round.replication.slave.problem
         assert wrong.store.max_phy == 0
 
 

@@ -189,10 +189,12 @@ async def test_a_slave_that_is_longer_than_its_master_waits_for_a_person(autojum
         assert (await put(client)).code == NO_SLAVE, "it is not served and does not count"
         slave = two.lab.brokers["a1"]
         table = decode_body((await (await two.client("a1")).ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table
-        assert f"this slave's log ends at {slave.store.max_phy}, that of its master" in table["haProblem"]
+        assert f"this slave's log ends at offset {slave.store.max_phy}, and the log of its master" in table["haProblem"]
         assert "make this slave the master" in table["haProblem"]
         assert "trmq store resync" in table["haProblem"]
-        assert "it is not a copy" in decode_body((await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table["haProblem"]
+        assert (
+            "its log is not a copy" in decode_body((await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body, KVTable).table["haProblem"]
+        )
 
 
 @pytest.mark.slow

@@ -200,7 +200,7 @@ async def test_a_promotion_after_a_crash_logs_what_the_slave_may_lack(autojump_c
         await put(await two.client())
         await trio.sleep(1)
         await promote(two, way)
-        assert "this broker may lack the messages and changes that the former master took after 20" in caplog.text
+        assert "this broker may lack the messages and changes that the former master accepted after 20" in caplog.text
 
 
 @pytest.mark.parametrize("has_tables", [True, False])
@@ -211,7 +211,7 @@ async def test_after_a_hand_over_the_answer_says_whether_it_was_complete(autojum
         await put(await two.client())
         await two.lab.brokers["a"].change_role("SLAVE", 2)
         answer = await (await two.client("a1")).ask(RequestCode.TRMQ_CHANGE_ROLE, {"brokerRole": "SYNC_MASTER", "brokerId": "0"})
-        assert ("only if a master has run since" if has_tables else "lacks a new copy of its master's tables") in answer.remark
+        assert ("only if another master has run since" if has_tables else "lacks a new copy of its master's metadata") in answer.remark
 
 
 async def test_a_slave_that_has_returned_without_copying_the_tables_names_no_time(autojump_clock, monkeypatch):

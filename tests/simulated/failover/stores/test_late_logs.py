@@ -126,7 +126,7 @@ async def test_the_only_slave_keeps_its_log(autojump_clock, caplog, mode, seed):
         await move(made, "0", mode)
         await trio.sleep(120)
         assert made["1"].store.min_phy == start > 0
-        assert "when another slave has its records" in caplog.text
+        assert "as soon as another slave has all of this broker's records" in caplog.text
 
 
 @known_defect("a slave cannot copy older records without dropping its log")

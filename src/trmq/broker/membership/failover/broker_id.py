@@ -34,7 +34,7 @@ def saved_id(disk: Disk, config: BrokerConfig) -> int | None:
 async def forget_id(disk: Disk) -> None:
     """The store was emptied, but for its id. The SyncStateSet may have that id, so this broker would be elected without a log."""
     if await remove_file(disk, PATH):
-        logger.warning("the store has nothing but %s, so this broker asks the controller for its id again", PATH)
+        logger.warning("the data directory contains nothing but %s, so this broker asks the controller for its id again", PATH)
 
 
 async def claim_id(disk: Disk, config: BrokerConfig, controller: ControllerClient, code: str) -> int:
@@ -66,5 +66,7 @@ def _read(disk: Disk, path: str, config: BrokerConfig) -> tuple[int, str] | None
     cluster, name, number, code, *_ = *content.decode(errors="replace").strip().split("#"), "", "", ""
     remedy = f"correct brokerClusterName and brokerName, or {forget(PATH)} to get a new id"
     if (cluster, name) != (config.broker_cluster_name, config.broker_name) or not (number.isascii() and number.isdigit() and int(number)):
-        raise StoreMismatch(f"{path} in the store says {content[:100]!r}, which is not an id in group {config.broker_name}: {remedy}")
+        raise StoreMismatch(
+            f"{path} in the data directory contains {content[:100]!r}, which is not an id in broker group {config.broker_name}: {remedy}"
+        )
     return int(number), code

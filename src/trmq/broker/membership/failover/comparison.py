@@ -104,6 +104,8 @@ def _take(fitness: FitnessCheck, command: Command) -> Report:
     try:
         report = msgspec.json.decode(command.body, type=Report)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise RemoteProtocolError(f"the report of fitness cannot be read ({error}): run one version of trmq in the group") from None
+        raise RemoteProtocolError(
+            f"the health report of another broker cannot be read ({error}): run the same version of trmq on all brokers of the group"
+        ) from None
     fitness.backoff = fitness.backoff.merged(report.backoff)
     return report

@@ -229,14 +229,16 @@ class ControllerSession(ABC):
         is_mine = told.master_broker_id == failover.own_id
         if self._registered and (holder := told.address_of(failover.own_id)) not in (None, self._broker.public_address):
             raise ConfigError(
-                f"the broker at {holder} has taken this broker's id {failover.own_id}, so one of the two stores is a "
-                f"copy of the other: keep the one with the newer messages, and {forget(PATH)} on the other"
+                f"the broker at {holder} has taken this broker's id {failover.own_id}, so one of the two data directories is a copy of "
+                f"the other: keep the one with the newer messages, and {forget(PATH)} on the other"
             )
         # The controller names this id as the master, although this process has not registered. So the master has restarted, or this store
         # is a copy of the master's. In neither case may this broker serve in that epoch.
         if is_mine and not self._registered:
             if failover.own_id in told.alive_ids and told.master_address != self._broker.public_address:
-                self._id_is_taken(f"the master at {told.master_address} has this broker's id: if this store is a copy, {forget(PATH)}")
+                self._id_is_taken(
+                    f"the master at {told.master_address} has this broker's id: if this data directory is a copy, {forget(PATH)}"
+                )
             await self._refuse_twin(told.master_address or "")
             failover.spent_epoch = max(failover.spent_epoch, epoch)
         if is_mine and epoch <= failover.spent_epoch:
@@ -253,7 +255,9 @@ class ControllerSession(ABC):
             self._follow(RoleAssignment(epoch, told.master_address or ""))
         if not epoch and self._was_slave:
             remedy = "start the last master; if it is lost, choose the broker with the longest log with `trmq ha elect ADDRESS`"
-            self._complain(f"the controller has never elected for this group, and this store was a slave's: {remedy}")
+            self._complain(
+                f"the controller has never elected a master for this broker group, and this data directory belonged to a slave: {remedy}"
+            )
         elif not told.master_address and (refusal := await self._stand()) and not epoch:
             self._complain(refusal)
 
@@ -261,7 +265,9 @@ class ControllerSession(ABC):
         """Become or stay a slave under this assignment. If it has no master, tell the operator why, and send a heartbeat at once."""
         vacant = self._replica.refusal_to_lead or "the controller has no broker of the SyncStateSet to elect"
         if self._rebooted:
-            vacant += f"; after this broker's reboot or move, trmq's controller waits up to {COMPARE_S:g} s for the other members"
+            vacant += (
+                f"; after this broker's reboot or move, trmq's controller waits up to {COMPARE_S:g} s for the other brokers of the group"
+            )
         self._failover.problem = "" if assignment.master else vacant
         if assignment != self._failover.assignment:
             self._failover.assign(assignment)
@@ -388,7 +394,7 @@ class ControllerSession(ABC):
             # The promotion is still reading the log, so the broker is busy and does not hang.
             self._serve_by = max(self._serve_by, self._clock() + self._serve_s)
         elif self._clock() > self._serve_by and alive - {failover.own_id}:
-            logger.error("this broker was elected, but does not serve yet, so it lets the group elect again: check its disk")
+            logger.error("this broker was elected as the master, but does not serve yet, so it lets the group elect again: check its disk")
             self._serve_s *= 2
             failover.resign(rule)
         if rule.stuck:
@@ -534,6 +540,6 @@ class ControllerLink(ControllerSession):
     async def _refuse_twin(self, address: str) -> None:
         if address != self._broker.public_address and await is_master(self._remoting, self._config, address):
             raise ConfigError(
-                f"the running master at {address} has this broker's id {self._failover.own_id}, so this store is a copy of its store: "
-                f"{forget(PATH)} to get a new id"
+                f"the running master at {address} has this broker's id {self._failover.own_id}, so this data directory is a copy of the "
+                f"master's: {forget(PATH)} to get a new id"
             )

@@ -209,7 +209,7 @@ class ElectedMaster(MasterRole):
 
 async def give_up(failover: Failover, rule: CommitRule, error: Exception) -> None:
     """Resign after `FULL_DISK_S`, because this broker was elected but cannot begin its epoch."""
-    logger.error("this broker was elected, but cannot begin its epoch, so it lets the group elect again: %s", error)
+    logger.error("this broker was elected as the master, but cannot begin its epoch, so it lets the group elect again: %s", error)
     await trio.sleep(FULL_DISK_S)
     failover.resign(rule)
 

@@ -179,7 +179,11 @@ async def prepare_store(opened: OpenStore) -> None:
     else:
         await broker.inventory.unlist(NEWCOMER_PATH, EPOCHS_PATH)
         if ran_under_elections := await forget_epochs(broker.host.disk):
-            logger.warning("this store ran under elections, and now serves as %s without them: %s", broker.config.broker_role, IF_UNWANTED)
+            logger.warning(
+                "this data directory was last used with automatic failover, and the broker now serves as %s without elections: %s",
+                broker.config.broker_role,
+                IF_UNWANTED,
+            )
         if ran_under_elections or not opened.group_file.known.slaves:
             await broker.inventory.unlist(TABLES_POSITION)
             await forget_position(broker.host.disk)

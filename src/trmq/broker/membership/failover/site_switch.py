@@ -102,7 +102,7 @@ class SiteSwitch:
         voters = self._voters
         voters.check_known(goal)
         if silent := set(goal) - set(voters.roster.members) - voters.callers(trio.current_time()):
-            raise ConfigError(f"the master does not hear {min(silent)}: start it, or switch to a list without it")
+            raise ConfigError(f"the master receives nothing from {min(silent)}: start that broker, or switch to a list without it")
         with trio.move_on_after(ANSWER_S):
             async with self._driver.changing:
                 while rule is not None and not rule.over:
@@ -164,7 +164,8 @@ class SiteSwitch:
         voters = self._voters
         voters.force(members, max(known_generation, self._failover.routed_generation()), trio.current_time())
         logger.warning(
-            "an operator has forced the voters %s on this group, in generation %d: acknowledged messages that they lack are lost",
+            "an operator has forced a switch of this broker group to the voters %s (generation %d): acknowledged messages that these "
+            "voters lack are lost",
             ", ".join(members),
             voters.generation,
         )

@@ -69,9 +69,9 @@ class ElectedJoining(Joining):
     def __init__(self, round_: Round, follower: Follower, failover: Failover) -> None:
         super().__init__(round_, follower)
         then = (
-            "`trmq ha forget` their ids, and `trmq ha elect`"
+            "remove their ids with `trmq ha forget`, and run `trmq ha elect`"
             if round_.broker.config.enable_controller_mode
-            else "start them with empty stores"
+            else "start them with empty data directories"
         )
         self._how_to_promote = f"stop the other brokers, then {then}"
         self._failover = failover
@@ -134,7 +134,11 @@ class ElectedJoining(Joining):
             self._failover.late_epoch = self._asked[1]
         # This slave lacks older records, and the master allows it to drop its log and copy the whole one.
         if told.may_copy:
-            self._truncate(NewCopyNeeded(self._opened.store.max_phy, f"{self._opened.group_file.lack}, and another slave has all its own"))
+            self._truncate(
+                NewCopyNeeded(
+                    self._opened.store.max_phy, f"{self._opened.group_file.lack}, and another slave has all records of this broker"
+                )
+            )
         return master
 
     async def _has_lost_removal(self, master_start: int) -> bool:
@@ -198,12 +202,15 @@ class ElectedJoining(Joining):
         common = self._common
         if common is None:  # no election has shown that these records are uncommitted
             same = await self.rules.records.consistent_point(ApacheMaster(self.client, self.master).holds, low)
-            when = "before the controller knew it" if self._opened.replica.holds(Condition.NEWCOMER) else "without elections"
-            keep = f"to keep the rest instead of the master's own part, make this slave the master ({self._how_to_promote}); "
+            when = "before the controller knew this broker" if self._opened.replica.holds(Condition.NEWCOMER) else "without elections"
+            keep = (
+                "to keep this slave's remaining records instead of those that only the master has, make this slave the master "
+                f"({self._how_to_promote}); "
+            )
             raise CannotFollow(
-                f"this log was written {when} and ends at {log.max_phy}, but the elected master at {self.master} has "
-                f"{'none of it' if same is None else f'it only up to {same}'}: {keep if log.max_phy > high else ''}"
-                f"to move this log to a folder and follow, {RESYNC} with --master-too"
+                f"this slave's log was written {when} and ends at {log.max_phy}, but the elected master at {self.master} has "
+                f"{'none of it' if same is None else f'it only up to {same}'}: {keep if log.max_phy > high else ''}to move this log to a "
+                f"separate directory and follow the master, {RESYNC} with --master-too"
             )
         if common < log.min_phy:
             await self._outlived(f"this slave's log diverged from its master's at {common}, before its oldest record")

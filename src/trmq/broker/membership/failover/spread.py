@@ -111,8 +111,8 @@ class Spread:
         """
         self._ready_since = {}
         if self._is_ready(successor, await ask_slaves(self._round, {successor}, successor)):
-            logger.info("this master hands over to slave %d, to spread the masters (masterSpreadNumber)", successor)
+            logger.info("this master transfers leadership to slave %d, for leader balancing (masterSpreadNumber)", successor)
             try:
                 await hand_over.transfer(self._round, successor, needs_whole_log=True)
             except TrmqError as error:
-                logger.warning("slave %d does not take over: %s", successor, error)
+                logger.warning("slave %d does not take over as the master: %s", successor, error)

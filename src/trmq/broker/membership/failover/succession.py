@@ -246,8 +246,8 @@ class Succession:
         """
         round_ = self._round
         check = self._check
-        why = "; ".join(fitness.reasons(own).values()) or "it reaches fewer name servers: check the network"
-        logger.warning("this master hands over to slave %d, which is fitter, because %s", successor, why)
+        why = "; ".join(fitness.reasons(own).values()) or "it reaches fewer name servers than that slave: check the network"
+        logger.warning("this master transfers leadership to slave %d, which is healthier. This master's problem is that %s", successor, why)
         if not self._retry_s:
             check.backoff = check.backoff.after_move(causes)
         self._better_since = {}
@@ -276,7 +276,7 @@ class Succession:
                 await hand_over.transfer(self._round, successor, is_urgent=True, needs_whole_log=True)
                 await trio.sleep(hand_over.ELECTION_S)
             except TrmqError as error:
-                logger.warning("slave %d does not take over: %s", successor, error)
+                logger.warning("slave %d does not take over as the master: %s", successor, error)
             await trio.sleep(COMPARE_S)
 
     def _resign(self) -> None:

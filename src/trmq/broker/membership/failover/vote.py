@@ -215,9 +215,15 @@ class GroupVote:
         elif view.roster.goal or (self._group.standbys and set(view.roster.members) <= self._group.with_standbys.keys()):
             logger.info("the voters are %s", listed)
         elif me not in view.roster.members:
-            logger.warning("the voters are %s, so %s only copies the log: add it with `trmq ha voters`, or stop it", listed, me)
+            logger.warning(
+                "the voters are %s, so %s is not a voter and only copies the log: add it with `trmq ha voters`, or stop it", listed, me
+            )
         elif peers.group != self._group:
-            logger.warning("the voters are %s: write that into dLegerPeers, or change them with `trmq ha voters`", listed)
+            logger.warning(
+                "the voters are %s, which differs from the configuration: write that list into dLegerPeers, or change the voters with "
+                "`trmq ha voters`",
+                listed,
+            )
 
     def _note_sites(self) -> None:
         """Copy the standbys and the generation into `Failover`, and call its watchers if they have changed."""
@@ -233,8 +239,9 @@ class GroupVote:
         """Raise `StoreMismatch` if another store has taken this voter's id at another address."""
         if (seat := self._voters.displaced_by) is not None:
             raise StoreMismatch(
-                f"another store has become the voter {self._group.me}, at {seat.address[0]}:{seat.address[1]}: leave this broker stopped; "
-                f"or stop that one, {forget(PATH)} on this store, and start it while all other voters run"
+                f"a broker with another data directory has become the voter {self._group.me}, at {seat.address[0]}:{seat.address[1]}: "
+                f"leave this broker stopped; or stop the other broker, {forget(PATH)} on this data directory, and start this broker while "
+                "all other voters run"
             )
 
     def _on_message(self, message: ElectionMessage) -> None:
@@ -317,13 +324,15 @@ class GroupVote:
         member = f"n{broker_id - 1}"
         if election.declines(member):
             raise NotNow(
-                f"{member} takes no transfer now, because it is stopping or unfit, lacks records, or has just failed to take over: "
-                "name another voter, or look at its log and try again later"
+                f"{member} cannot become the master now, because it is stopping or unhealthy, lacks records, or has just failed to take "
+                "over: choose another voter, or look at its log and try again later"
             )
         if election.transferring not in (None, member):
             raise NotNow(f"{election.me} is handing over to {election.transferring} already: try again later")
         if not election.transfer(member, trio.current_time()):
-            raise ConfigError(f"{election.me} cannot hand over to {member}: ask the master, and name another voter of dLegerPeers")
+            raise ConfigError(
+                f"{election.me} cannot transfer leadership to {member}: ask the master, and choose another voter of dLegerPeers"
+            )
         self._failover.wake.set()
 
     def lineup(self) -> list[int]:
@@ -400,7 +409,7 @@ class GroupVote:
         if older := sorted(set(answering) - callers):
             return f"{older[0]} runs a version of trmq that cannot change the voters: upgrade it first"
         if group.me not in wanted.addresses:
-            return f"{group.me} is the master: move that role with `trmq ha transfer` before you remove it"
+            return f"{group.me} is the master: transfer leadership with `trmq ha transfer` before you remove it"
         if wanted == group:
             return None
         new = [one for one in callers - group.addresses.keys() if view.seats[one].address == wanted.addresses.get(one)]

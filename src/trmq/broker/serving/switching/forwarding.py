@@ -35,7 +35,7 @@ WAIT_S = client_times.master_wait_s()
 """How long a send waits for a master at least. The steps of a hand-over fit into this time, whatever `clientSendTimeoutMs` is."""
 AGAIN_S = 0.02
 """The pause before each search for the successor."""
-NO_MASTER = "service not available now: this broker has handed over, and no master takes sends yet; nothing was stored"
+NO_MASTER = "service not available now: this broker has transferred leadership, and no master accepts sends yet; nothing was stored"
 TASK_BYTES = 16 << 10
 """A waiting send counts with this size besides its own. That bounds their number too."""
 BUFFER_SHARE = 8

@@ -73,7 +73,7 @@ async def transfer(round_: Round, broker_id: int, *, is_urgent: bool = False, ne
             with trio.move_on_after(WAIT_S - 2 * COPY_S):
                 await master.log_copied_by(broker_id)
             if rule.replicas.identified.get(broker_id, -1) < opened.store.max_phy:
-                raise ConfigError("it has not copied the whole log yet")
+                raise ConfigError("the slave has not copied the whole log yet")
         with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
             await failover.elector.transfer(broker_id)
     except BaseException:
@@ -89,7 +89,9 @@ async def _resume(rule: CommitRule, broker_id: int) -> None:
     """End the pause of the log if the slave has not taken over in time. After a successful transfer, the round ends first."""
     await trio.sleep(ELECTION_S)
     if not rule.over:
-        logger.warning("slave %d has not taken over within %g s, so this broker remains the master: see its log", broker_id, ELECTION_S)
+        logger.warning(
+            "slave %d has not taken over within %g s, so this broker remains the master: see the slave's log output", broker_id, ELECTION_S
+        )
     rule.set_draining(rule.over)
 
 

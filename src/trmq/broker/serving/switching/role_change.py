@@ -26,7 +26,7 @@ from trmq.errors import ConfigError, DiskFull, NotNow
 
 logger = logging.getLogger("trmq.broker")
 
-NO_ROOM = "the disk has no room to save a new role: free some space, or stop this broker and set the role in its file"
+NO_ROOM = "the disk has no room to save a new role: free some space, or stop this broker and set the role in its configuration file"
 
 
 async def request_change(broker: BrokerProcess, latest: Callable[[], Round | None], change: RoleChange) -> None:
@@ -35,7 +35,7 @@ async def request_change(broker: BrokerProcess, latest: Callable[[], Round | Non
     `latest` returns the present round, which may change during the waits here, or None if the broker has not begun to serve.
     """
     if broker.config.elects:
-        raise ConfigError("an election chooses the master of this group: use `trmq ha transfer` to move that role")
+        raise ConfigError("an election chooses the master of this group: use `trmq ha transfer` to transfer leadership")
     config, _ = _with_role(broker.config, change)
     if not config.is_slave:
         _check_may_lead(_begun(latest()))
@@ -72,8 +72,8 @@ async def _check_promotion(round_: Round, config: BrokerConfig) -> None:
     opened = round_.opened
     if (topic := await opened.compaction.incomplete()) is not None:
         raise ConfigError(
-            f"this slave lacks the older keys of the compaction topic {topic}: let it copy a snapshot from its master; if that "
-            "master's store is lost, start this broker with brokerId=0 and a master's brokerRole"
+            f"this slave lacks the older keys of the compaction topic {topic}: let it copy a snapshot from its master; if that master's "
+            "data directory is lost, start this broker with brokerId=0 and a master's brokerRole"
         )
     await refuse_old_rights(round_.remoting, config, opened.store.last_store_ms)
     await _check_ha_port(round_.broker)

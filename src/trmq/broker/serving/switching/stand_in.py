@@ -74,7 +74,8 @@ async def _stand_in(round_: Round) -> None:
             await trio.sleep(UNUSABLE_PAUSE_S)
             return
         logger.warning(
-            "broker %s has no master, so this slave serves pops; orderly groups and dead letters wait", round_.broker.config.broker_name
+            "broker group %s has no master, so this slave serves pops; orderly consumer groups and dead letters wait for a master",
+            round_.broker.config.broker_name,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(round_.opened.pops.expire)

@@ -160,7 +160,7 @@ class Sweep:
                 if len(groups.idle_since) < IDLE_MAX:
                     groups.note_idle(group, (opened.store.max_phy - 1, broker.now_ms()))
             elif self._idle_s(group) >= broker.config.idle_group_expiry_sec:
-                logger.info("group %s is removed with its offsets: it had no consumer for idleGroupExpirySec", group)
+                logger.info("consumer group %s is removed with its offsets: it had no consumer for idleGroupExpirySec", group)
                 for topic in topics:
                     self._forget(group, topic, as_new=True)
                 groups.delete(group)

@@ -113,7 +113,7 @@ def _add_stats(
         found = yield from read_in_steps(opened.broker.host.disk, partial(_progress, opened, conn, group, topic, queue_id))
         stats.offset_table[MessageQueue(topic, opened.broker.config.broker_name, queue_id)] = found
         if next(looks) > REPORTED_MAX:
-            complaint = f"an answer may have {REPORTED_MAX} queues: ask for one group, or for fewer topics"
+            complaint = f"an answer may have at most {REPORTED_MAX} queues: ask for one group, or for fewer topics"
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
         if pace.due():
             yield
@@ -230,7 +230,10 @@ def reset_offset(round_: Round, conn: Connection, command: Command) -> HandlerSt
     if broker.groups.get(group) is None:
         raise RemoteProtocolError(f"Group {group} does not exist", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
     if broker.topics.was_remapped(topic):
-        remark = f"the static topic {topic} was remapped, and a reset would move each part alone: let the group's consumers seek"
+        remark = (
+            f"the static topic {topic} was remapped, and a reset would move the offset at each broker group separately: let the group's "
+            "consumers seek"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     deleted_ms = broker.deleted.seen.get(topic)
     moved = yield from _reset_targets(round_.opened, header, config.read_queue_nums)
@@ -310,7 +313,10 @@ def clone_offsets(round_: Round, conn: Connection, command: Command) -> HandlerS
     for topic in topics:
         broker.groups.note_idle(header.dest_group, None)
         if topic in broker.topics and not broker.offsets.clone(header.src_group, header.dest_group, topic):
-            raise RemoteProtocolError(f"there is no room for more consumer offsets, from topic {topic} on", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                f"there is no room for more consumer offsets, so the offsets of topic {topic} and of the remaining topics were not copied",
+                ResponseCode.SYSTEM_BUSY,
+            )
         yield
     yield partial(keep_offsets, round_.changes)
     return encode_response(command, ResponseCode.SUCCESS)

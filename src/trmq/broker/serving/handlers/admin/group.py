@@ -86,9 +86,11 @@ def update_groups(round_: Round, conn: Connection, command: Command) -> HandlerS
 def _check_containers(body: bytes) -> None:
     """Refuse a body that would take too long to decode in one step."""
     if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX:
-        raise RemoteProtocolError(f"the body may have {CONTAINERS_MAX} lists and objects", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(f"the body may have at most {CONTAINERS_MAX} lists and objects", ResponseCode.INVALID_PARAMETER)
     if count_fractions(body) > FRACTIONS_MAX:
-        raise RemoteProtocolError(f"the body may have {FRACTIONS_MAX} numbers with a fraction or exponent", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"the body may have at most {FRACTIONS_MAX} numbers with a fraction or exponent", ResponseCode.INVALID_PARAMETER
+        )
 
 
 def _repeated_values(config: SubscriptionGroupConfig) -> int:
@@ -111,7 +113,9 @@ def _checked(broker: BrokerProcess, conn: Connection, command: Command, config: 
     complaint = check_group(config.group_name)
     if complaint is None and not 0 <= config.retry_queue_nums <= QUEUES_MAX:  # the queue count of its retry topic
         complaint = f"retryQueueNums of group {config.group_name} is {config.retry_queue_nums}, it must lie between 0 and {QUEUES_MAX}"
-    too_much = f"retry policy, subscriptions and attributes of group {config.group_name} may have {REPEATED_BYTES_MAX} bytes together"
+    too_much = (
+        f"retry policy, subscriptions and attributes of group {config.group_name} may have at most {REPEATED_BYTES_MAX} bytes together"
+    )
     # Each value takes at least a character and a comma. So this refuses a huge group before the work of sorting and encoding it.
     if 2 * _repeated_values(config) > REPEATED_BYTES_MAX:
         raise RemoteProtocolError(complaint or too_much, ResponseCode.INVALID_PARAMETER)

@@ -237,7 +237,7 @@ def names_to_delete(names: list[str], kind: str) -> list[str]:
     if not names:
         raise RemoteProtocolError(f"The specified {kind} list is blank.", ResponseCode.INVALID_PARAMETER)
     if len(names) > DELETIONS_MAX:
-        remark = f"the {kind} list has {len(names)} names, and may have {DELETIONS_MAX}: send several requests"
+        remark = f"the {kind} list has {len(names)} names, and may have at most {DELETIONS_MAX}: send several requests"
         raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
     return list(dict.fromkeys(names))
 

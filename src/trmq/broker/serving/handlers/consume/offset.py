@@ -163,7 +163,10 @@ async def _start_earlier(round_: Round, conn: Connection, command: Command, head
     group = header.consumer_group
     topic = header.topic
     if not _may_move(broker, conn, header):
-        raise RemoteProtocolError("only a subscriber can tell a master its group's age: send a heartbeat first", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            "only a consumer of the group can tell a master since when the group reads the topic: send a heartbeat first",
+            ResponseCode.SYSTEM_BUSY,
+        )
     if earlier_ms and topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
         broker.offsets.begin(group, topic, earlier_ms)
         await round_.start_times.go_back(group, topic, earlier_ms, LATE_MS)
@@ -296,7 +299,11 @@ def _check_slave_knows_choices(table: offsets.OffsetTable, command: Command, hea
     """
     read_below = command.ext.get(offsets.HAS_CHANGES_BELOW, "")[:19]
     if read_below.isdecimal() and int(read_below) <= table.chosen_at.get(f"{header.topic}@{header.consumer_group}", -1):
-        raise RemoteProtocolError("an offset of this group was set since: hand the commit back later", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            "an offset of this consumer group was reset after the slave received this commit: the slave must forward the commit again "
+            "later",
+            ResponseCode.SYSTEM_BUSY,
+        )
 
 
 def _offset_to_store(opened: OpenStore, conn: Connection, header: UpdateConsumerOffset, handed_back: bool) -> int:
@@ -356,7 +363,7 @@ async def keep_offsets(changes: Changes) -> Copies:
     """Wait until a move of offsets is safe. A lost commit only repeats messages, but a lost move back skips some."""
     copies = await changes.confirmed(offsets.PATH, COPIED_S)
     if copies.lacks_quorum:
-        logger.warning("no slave has confirmed that a group's offset was moved: after a promotion of a slave, move it again")
+        logger.warning("no slave has confirmed that a consumer group's offset was moved: if you promote a slave, move the offset again")
     return copies
 
 
