@@ -3,6 +3,8 @@
 The file is a series of records: a mark (4 bytes), a length (4), a CRC-32 (4), and MessagePack. The first record has the owner, the members
 of its first start and the whole state. It is written by replacing the file. Each later record has one `Change`, and costs one sync.
 
+The file also has the members' addresses at the last committed list. They need no write of their own: they are saved with the next change.
+
 A crash can tear only the last record. Damage in that record looks the same, so it is dropped too, with a warning.
 """
 
@@ -12,10 +14,11 @@ import logging
 import struct
 import zlib
 
+import attrs
 import msgspec
 
 from trmq.errors import StoreMismatch
-from trmq.host import Disk, File
+from trmq.host import Address, Disk, File
 from trmq.runtime.durable_file import replace_file
 
 from .core import Change, ids_of, merged
@@ -33,6 +36,14 @@ class _First(Owned):
     state: Change
     members: list[str] | None = None
     """The sorted ids of the members at the first start. A file without them takes those of its next start."""
+    committed: dict[str, Address] | None = None
+    """The addresses of `Journal.committed`. Earlier releases do not write them."""
+
+
+class _Later(Change, frozen=True):
+    """A later record of the file. It has `committed` only if those addresses have changed."""
+
+    committed: dict[str, Address] | None = None
 
 
 class Journal:
@@ -44,6 +55,14 @@ class Journal:
         self._group = group
         self._members = sorted(group.addresses)
         self._file: File | None = None
+        self.committed = group
+        """The group with the last committed list of members. The caller keeps it up to date, and `save` writes its addresses.
+
+        After `load`, it also has all members of the configuration.
+        """
+        self._saved_addresses: dict[str, Address] = {}
+        self.first = group
+        """The group with the members of the first start, which count while the log has no list. `load` sets it."""
 
     async def load(self) -> Change | None:
         """Return the saved state, or None if there is no file. Raises `StoreMismatch`.
@@ -54,6 +73,11 @@ class Journal:
             return None
         self._members = found.members or self._members
         self._check_members(found.state)
+        addresses = (found.committed or {}) | self._group.addresses
+        self.committed = attrs.evolve(self._group, addresses=addresses)
+        # The configuration may have the list of a change that the next leader undoes. An earlier release's file may lack an address.
+        if all(member in addresses for member in self._members):
+            self.first = attrs.evolve(self._group, addresses={member: addresses[member] for member in self._members})
         await self.save(found.state)
         return found.state
 
@@ -62,14 +86,19 @@ class Journal:
 
         Raises `DiskFull` or `DiskFailed`. The member must then stop.
         """
+        addresses = dict(self.committed.addresses)
         if self._file is None or change.snapshot is not None:
             self.close()
-            await replace_file(self._disk, self._path, _record(_First(self._group.name, self._group.me, change, self._members)))
+            first = _First(group=self._group.name, member=self._group.me, state=change, members=self._members, committed=addresses)
+            await replace_file(self._disk, self._path, _record(first))
             self._file = self._disk.open(self._path)
         else:
+            if addresses != self._saved_addresses:
+                change = _Later(vote=change.vote, after=change.after, entries=change.entries, committed=addresses)
             await self._disk.ready()
             self._file.write_at(self._file.size, _record(change))
             await self._file.sync()
+        self._saved_addresses = addresses
 
     def close(self) -> None:
         if self._file is not None:
@@ -86,9 +115,11 @@ class Journal:
                 self._path,
             )
         first = msgspec.msgpack.decode(head, type=_First)
-        state = merged([first.state, *(msgspec.msgpack.decode(record, type=Change) for record in rest)])
+        later = [msgspec.msgpack.decode(record, type=_Later) for record in rest]
+        state = merged([first.state, *later])
         assert state is not None
-        return msgspec.structs.replace(first, state=state)
+        committed = next((one.committed for one in reversed(later) if one.committed is not None), first.committed)
+        return msgspec.structs.replace(first, state=state, committed=committed)
 
     def _check_members(self, state: Change) -> None:
         """Raise `StoreMismatch` if the settings have a list of members that the group never had.

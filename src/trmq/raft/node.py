@@ -101,13 +101,13 @@ class Node:
         """Wakes the tasks in `until`, after each pass of `run`."""
         self._said = ""
         """The state that `_report` has logged last."""
-        self._committed = group
-        """The group with the last list of members whose change is not open."""
+        self._known_to_operator = group
+        """The group as it is configured, or else as the last warning about a changed list has named it."""
         self._eligible_at: dict[str, float] = {}
         """By follower: when it last answered a heartbeat and said that it could take over."""
         self._started = trio.current_time()
         self._members: tuple[str, ...] | None = None
-        """The list from the log that `peers` uses. None while it uses the configured one."""
+        """The list from the log that `peers` uses. None while no list of the log counts."""
         self._use_members()
 
     @classmethod
@@ -123,9 +123,8 @@ class Node:
     ) -> Node:
         """Make a member from the journal at `path`. Raises `StoreMismatch`."""
         journal = Journal(host.disk, path, group)
-        raft = Raft(
-            group.me, members=group.addresses, saved=await journal.load(), dice=host.random, now=trio.current_time(), timeouts=timeouts
-        )
+        saved = await journal.load()
+        raft = Raft(group.me, members=journal.first.addresses, saved=saved, dice=host.random, now=trio.current_time(), timeouts=timeouts)
         return cls(host, nursery, group, raft, journal, machine, credentials)
 
     async def run(self, on_change: Callable[[], None]) -> None:
@@ -331,19 +330,32 @@ class Node:
         """Give `peers` the present list of members. A list in the log replaces the configured one.
 
         A warning asks the operator to update the configuration, but only after the list's commit.
-
-        The log gives the address only of a new member. The others keep theirs, because all may have moved since that entry.
         """
         # A new member may have copied only a list from before its addition. The leader would ignore answers that name that list.
         members = self.raft.changed_members if self.group.me in self.raft.election.members else None
         if members != self._members:
             self._members = members
-            group = self.group if members is None else self.group.with_peers(";".join(members)).with_addresses_of(self._committed)
-            self.peers.use(group, changed=members is not None)
+            self.peers.use(self._group_with(members), changed=members is not None)
         self.peers.undecided = members is not None and self.raft.change_is_open
-        if not self.peers.undecided and (group := self.peers.group).addresses != self._committed.addresses:
-            self._committed = group
+        if self.peers.undecided:
+            return
+        group = self.peers.group
+        self._journal.committed = group
+        if group.addresses != self._known_to_operator.addresses:
+            self._known_to_operator = group
             log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
+
+    def _group_with(self, members: tuple[str, ...] | None) -> Group:
+        """Return the group with this list from the log, or for None the group that counts without such a list.
+
+        The log gives the address only of a new member. The others keep theirs, because all may have moved since that entry.
+        """
+        if members is not None:
+            return self.group.with_peers(";".join(members)).with_addresses_of(self._journal.committed)
+        # The only change of the list was undone. The configuration may have the list of that change, which the other members ignore.
+        if self.raft.changed_members is None:
+            return self._journal.first
+        return self.group
 
     def _report(self) -> None:
         """Log which leader this member knows, or whose answers a blank member awaits, whenever that changes."""

@@ -291,9 +291,9 @@ async def test_a_node_that_has_not_heard_from_all_does_not_raise_the_majority(au
         assert await rig.leader() == leader
 
 
-@known_defect("a node does not drop a configured list that was never committed")
-async def test_a_node_whose_file_has_the_list_of_an_undone_change_follows_the_leader(autojump_clock):
-    async with controllers(1, 3) as rig:
+@pytest.mark.parametrize("starts_while_cut_off", [0, 2])
+async def test_a_node_whose_file_has_the_list_of_an_undone_change_follows_the_leader(autojump_clock, seed, caplog, starts_while_cut_off):
+    async with controllers(seed, 3) as rig:
         old = await rig.leader()
         kept, removed = (name for name in rig.names if name != old)
         await trio.sleep(1)
@@ -303,11 +303,37 @@ async def test_a_node_whose_file_has_the_list_of_an_undone_change_follows_the_le
             await rig.controllers[old].node.change_members(listed(sorted(name[1:] for name in (old, kept))))
         rig.crash(old)
         leader = await rig.leader()
+        for _ in range(starts_while_cut_off):
+            await start_controller(rig.world, rig.nursery, old, tuple(sorted((old, kept))), rig.controllers)
+            rig.crash(old)
         rig.world.net.heal()
         await start_controller(rig.world, rig.nursery, old, tuple(sorted((old, kept))), rig.controllers)
         await trio.sleep(10)
         answering = set(rig.controllers[leader].node.raft.election.answering(trio.current_time()))
-    assert old in answering
+        assert old in answering
+        assert rig.controllers[old].node.raft.election.members == rig.names
+        assert f"set controllerDLegerPeers={listed('012')} in" in caplog.text
+        rig.crash(kept)  # the majority now needs the node that the file lacks
+        await trio.sleep(5)
+        await rig.leader()
+
+
+async def test_a_node_whose_file_has_the_list_of_an_undone_addition_follows_the_leader(autojump_clock, seed):
+    async with controllers(seed, 3) as rig:
+        old = await rig.leader()
+        await trio.sleep(1)
+        rig.world.host("n3")
+        for other in sorted(set(rig.names) - {old}):
+            rig.world.net.cut(old, other)
+        assert rig.controllers[old].node.raft.change_members(listed("0123").split(";"))
+        await trio.sleep(1)
+        rig.crash(old)
+        leader = await rig.leader()
+        rig.world.net.heal()
+        await start_controller(rig.world, rig.nursery, old, (*rig.names, "n3"), rig.controllers)
+        await trio.sleep(10)
+        assert old in rig.controllers[leader].node.raft.election.answering(trio.current_time())
+        assert rig.controllers[old].node.raft.election.members == rig.names
 
 
 @known_defect("an older file's address wins over that of a later change")

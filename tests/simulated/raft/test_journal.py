@@ -11,9 +11,9 @@ from trmq.errors import StoreMismatch
 from trmq.raft.core import Change, merged
 from trmq.raft.entries import Entry, Snapshot
 from trmq.raft.group import parse_group
-from trmq.raft.journal import Journal, _record
+from trmq.raft.journal import Journal, _record, _records
 from trmq.raft.messages import Position, Vote
-from trmq.runtime.durable_file import replace_file
+from trmq.runtime.durable_file import read_file, replace_file
 from trmq.sim.disk import Dead
 from trmq.sim.world import World
 
@@ -106,3 +106,17 @@ async def test_a_journal_without_a_list_takes_that_of_its_next_start(autojump_cl
         assert await reader.load() == merged(CHANGES[:1])
     with pytest.raises(StoreMismatch, match="a group of a, b, c"):
         await journal(world).load()
+
+
+async def test_a_record_with_addresses_is_a_plain_change_for_earlier_releases(autojump_clock):
+    world = World(1)
+    with closing(journal(world)) as writer:
+        await writer.save(CHANGES[0])
+        writer.committed = writer.committed.with_peers(";".join(GROWN))
+        await writer.save(CHANGES[1])
+        await writer.save(CHANGES[2])
+    _, *later = _records(read_file(world.host("a").disk, "log"))
+    assert [msgspec.msgpack.decode(record, type=Change) for record in later] == CHANGES[1:3]
+    with closing(journal(world)) as reader:
+        assert await reader.load() == merged(CHANGES[:3])
+    assert reader.committed.peers == ";".join(GROWN)
