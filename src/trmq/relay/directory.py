@@ -193,6 +193,13 @@ class Directory:
         group.master = masters[(masters.index(address) + 1) % len(masters)]
         return group.master != address
 
+    def other_masters(self, name: str, address: str) -> list[str]:
+        """If this broker is the chosen master of the group, return the other brokers that name servers list as its master."""
+        group = self.groups.get(name)
+        if group is None or group.master != address:
+            return []
+        return [master for master in self._candidates(name) if master != address]
+
     def last_loss(self) -> float:
         """The latest time at which one of the groups without a master lost it."""
         return max((group.lost_at for group in self.groups.values() if group.lost_at is not None), default=float("-inf"))

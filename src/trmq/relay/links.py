@@ -9,7 +9,7 @@ A link ends with a reset. After an orderly close, Java would let its open reques
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -73,6 +73,7 @@ class Links:
 
     * `host` has the server's layers, such as TLS, but the streams of `serve` have none.
     * `refused(group, address)` is told of a broker that says that it is not the master.
+    * `check_master(group, address)` replaces `refused` for a link whose answers the proxy cannot read: it asks that broker.
     * `redirect` gives the address to dial for a broker's address in the routes.
     * `is_off_route(dialled, destination)` says whether the routes now lead there through another proxy.
     """
@@ -85,12 +86,14 @@ class Links:
         port: int,
         dialler: Dialler,
         refused: Callable[[str, str], None],
+        check_master: Callable[[str, str], Awaitable[None]],
         stand_ins: StandIns,
         is_off_route: Callable[[Address, Destination], bool],
         redirect: Callable[[Address], Address],
     ) -> None:
         self._redirect = redirect
         self._refused = refused
+        self._check_master = check_master
         self._stand_ins = stand_ins
         self._is_off_route = is_off_route
         self._layered = host
@@ -228,6 +231,7 @@ class Links:
                 if destination.is_stand_in and not await self._stand_ins.takes_pops(address):
                     destination.warn("pops", f"its TLS could hide pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
                     return
+                await self._check_master(destination.group, address)
                 await broker.send_all(first)
                 if await copy_both_ways(self._host, link.stream, broker, self.rooms.answers):
                     destination.lost(address)

@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from trmq.client.core.name_servers import NameServers
+from trmq.client.core.parallel import ask_each
 from trmq.common import client_times
 from trmq.config import BrokerConfig
 from trmq.config.fields import is_loopback
@@ -24,7 +25,9 @@ from trmq.runtime.pacing import step_clock
 from trmq.runtime.signals import Broadcast
 from trmq.tls import server_host, without_tls
 from trmq.wire.bodies.route import ProxyEntry
+from trmq.wire.codes import RequestCode
 from trmq.wire.command import Command
+from trmq.wire.signature import ACCEPTS_SENDS
 
 from .advertised import Advertised
 from .broker_ports import BrokerPorts
@@ -37,7 +40,7 @@ from .own_host import EVERYWHERE, OwnHost
 from .peers import Peers, route_addresses
 from .routes import Served
 from .signed_requests import SignedRequests
-from .stand_ins import StandIns
+from .stand_ins import ASK_S, StandIns
 from .watch import Watch
 
 log = logging.getLogger("trmq.relay")
@@ -92,13 +95,23 @@ class Relay:
             self._watch = Watch(self._remoting, names, self._directory, self._peers, self._apply)
             names.on_generation = self._switched
             self._numbering = Numbering(self._remoting, names, self._directory, self._apply)
-            stand_ins = StandIns(RemotingClient(host, nursery))
+            self._to_brokers = RemotingClient(host, nursery)
+            stand_ins = StandIns(self._to_brokers)
             signed = SignedRequests(host, nursery, config, remoting, self._watch.nobody_checks_users)
             self._name_port = NamePort(remoting, names, self._served, config, stand_ins, self._is_spread, signed)
             self._address = await nursery.start(self._serve_name_port)
             dialler = Dialler(host, self._dial_failed, self._watch.hurry, self._directory.election_s)
             self.links = links = Links(
-                host, config, budget, self._address[1], dialler, self._refused, stand_ins, self._is_off_route, self.redirect
+                host=host,
+                config=config,
+                budget=budget,
+                port=self._address[1],
+                dialler=dialler,
+                refused=self._refused,
+                check_master=self._check_master,
+                stand_ins=stand_ins,
+                is_off_route=self._is_off_route,
+                redirect=self.redirect,
             )
             self._ports = BrokerPorts(plain_host, (config.bind_address, self._address[1]), links.serve, nursery)
             self._peers.own = self._entry()
@@ -198,6 +211,25 @@ class Relay:
         """Note that a broker has said that it is not the master. Poll at once if a name server lists another one."""
         if self._directory.refused(group, address):
             self._watch.poll_now()
+
+    async def _check_master(self, group: str, address: str) -> None:
+        """If name servers list several masters, leave the broker at `address` if it accepts no sends and another of them does.
+
+        Without such another broker, a change would only end the connections of consumers, again and again.
+        """
+        if not (others := self._directory.other_masters(group, address)):
+            return
+        answers, _ = await ask_each([address], self._accepts_sends, patience=ASK_S)
+        if answers.get(address) != "false":
+            return
+        answers, _ = await ask_each(others, self._accepts_sends, patience=ASK_S)
+        if "true" in answers.values():
+            self._refused(group, address)
+
+    async def _accepts_sends(self, address: str) -> str | None:
+        """Ask a broker for its field `ACCEPTS_SENDS`. Returns None for Apache's broker and earlier releases. Raises `TrmqError`."""
+        answer = await self._to_brokers.request(address, RequestCode.TRMQ_NONCE, timeout=ASK_S)
+        return answer.ext.get(ACCEPTS_SENDS)
 
     async def _apply(self) -> None:
         """Bring the ports and this proxy's entry in line with the directory. Runs after each poll, and when the groups' numbers change."""

@@ -59,6 +59,8 @@ BROKER_NAME = "brokerName"
 
 CONSOLE_LOGIN = "consoleLoginRequired"
 """A further field of the answer to TRMQ_NONCE, if the broker has the setting of this name. So a console learns it without any right."""
+ACCEPTS_SENDS = "trmqAcceptsSends"
+"""A further field of that answer from a broker: "true" if its role accepts sends, or else "false". So a proxy finds the master."""
 PROCESS_TOKEN = "trmqProcess"
 """A further field of that answer from a whole machine's name server: a random text, by which a process recognises its own server."""
 AWAITS_USERS = "trmqAwaitsUsers"

@@ -10,11 +10,12 @@ import trio
 from simulated.broker.produce.marking import many
 from simulated.client.lab import NAMES, Scripted
 from simulated.failover.group import Group
+from simulated.relay.machines import USERS
 from simulated.relay.rig import BOTH, MASTER_PORT, PORT, SECOND_NAMES, answers, cluster, heartbeat, java, pull, raw, send
 from simulated.tls.certificates import Authority
 from simulated.tls.peers import is_closed
-from support.defects import known_defect
 from trmq.broker.features.dedup.origins import Origins
+from trmq.broker.serving.server.ports import MainPort
 from trmq.errors import ConfigError
 from trmq.host import Receiver
 from trmq.relay.channel import StreamChannel
@@ -26,6 +27,7 @@ from trmq.tls import client_host
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pop import PopMessage
 from trmq.wire.repeat import RETURNED_AS
+from trmq.wire.signature import ACCEPTS_SENDS
 
 HELD = {"sys_flag": 6, "suspend_timeout_millis": 15_000, "queue_offset": 1}
 
@@ -308,7 +310,6 @@ async def test_a_new_proxy_leaves_a_slave_that_one_name_server_still_lists_as_th
         assert (await lab.reached())["brokerId"] == "0"
 
 
-@known_defect("a new proxy learns of a wrong master only from a refusal that it can read")
 async def test_a_new_proxy_leaves_a_former_master_although_tls_passes_through(autojump_clock, monkeypatch, tmp_path):
     async def ask_with_one_behind(watch, server):
         return {"a": {0: lab.address("a1")}} if server[0] == SECOND_NAMES else await ask(watch, server)
@@ -325,7 +326,35 @@ async def test_a_new_proxy_leaves_a_former_master_although_tls_passes_through(au
             (answer,) = await answers(await raw(lab, send(opaque), host=client_host(lab.world.host("client"), ca.client())), 1)
             codes.append(answer.code)
             await trio.sleep(2)
-    assert ResponseCode.SUCCESS in codes
+    assert codes[1:] == [ResponseCode.SUCCESS] * 2
+
+
+@pytest.mark.parametrize("other", ["master", "master with users", "slave", "earlier release", "silent"])
+async def test_tls_that_passes_through_leaves_a_slave_only_for_a_broker_that_accepts_sends(autojump_clock, monkeypatch, tmp_path, other):
+    async def ask_with_two_masters(watch, server):
+        name = "a1" if server[0] == SECOND_NAMES else "a2" if other == "slave" else "a"
+        await trio.sleep(0.01 if name == "a1" else 0.02)
+        return {"a": {0: lab.address(name)}}
+
+    ca = Authority(tmp_path / "ca")
+    monkeypatch.setattr(Watch, "_ask", ask_with_two_masters)
+    if other == "earlier release":
+        monkeypatch.setattr(MainPort, "role_fields", lambda port: {} if port.broker is lab.brokers["a"] else {ACCEPTS_SENDS: "false"})
+    async with cluster() as lab:
+        keys = ca.mutual(lab.ip("proxy")) | {"tls_mode": "permissive", "tls_enable": False}
+        users = USERS if other == "master with users" else {}
+        await lab.start_names("second", SECOND_NAMES)
+        await lab.start_master(**keys, **users)
+        await lab.start_slave(**keys, **users)
+        await lab.start_slave(2, **keys, **users)
+        relay = await lab.start_proxy(**BOTH, **keys)
+        assert relay._directory.groups["a"].master == lab.address("a1")
+        if other == "silent":
+            lab.world.net.cut("proxy", "broker-a")
+        for opaque in range(3):
+            await answers(await raw(lab, send(opaque), host=client_host(lab.world.host("client"), ca.client())), 1)
+            await trio.sleep(2)
+            assert relay._directory.groups["a"].master == lab.address("a" if other.startswith("master") else "a1")
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ Source: `AuthenticationPipeline`, `AuthorizationPipeline`. Upholds P-ACC-1, P-AC
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 from trmq.broker.services.access.guard import ConnectionUsers
 from trmq.broker.services.access.reply_address import mark_request, may_be_request
@@ -47,10 +47,19 @@ def admin_codes(config: BrokerConfig) -> frozenset[int]:
 class Gate:
     """A `remoting.Service` that checks each request's user and rights, and then passes it to `port`.
 
-    It refuses the request codes in `elsewhere`, which only the admin listener serves.
+    It refuses the request codes in `elsewhere`, which only the admin listener serves. `role_fields` gives further fields for the answer to
+    TRMQ_NONCE.
     """
 
-    def __init__(self, broker: BrokerProcess, port: Service, runs: Runs | None, elsewhere: frozenset[int]) -> None:
+    def __init__(
+        self,
+        broker: BrokerProcess,
+        port: Service,
+        runs: Runs | None,
+        elsewhere: frozenset[int],
+        role_fields: Callable[[], dict[str, str]] = dict,
+    ) -> None:
+        self._role_fields = role_fields
         self._broker = broker
         self._guard = broker.guard
         self._port = port
@@ -83,9 +92,9 @@ class Gate:
         self._port.closed(conn)
 
     def _tell_nonce(self, conn: Connection, command: Command) -> bytes:
-        """Answer TRMQ_NONCE with this connection's nonce and the broker's name."""
+        """Answer TRMQ_NONCE with this connection's nonce, and the broker's name and role."""
         config = self._broker.config
-        fields = {NONCE: self._guard.nonce(conn), BROKER_NAME: config.broker_name}
+        fields = {NONCE: self._guard.nonce(conn), BROKER_NAME: config.broker_name, **self._role_fields()}
         if config.console_login_required:
             fields[CONSOLE_LOGIN] = "true"
         return encode_response(command, 0, fields)

@@ -35,7 +35,7 @@ from trmq.runtime.signals import paced
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import NeedsMaster
-from trmq.wire.signature import FOR_BROKER, NONCE
+from trmq.wire.signature import ACCEPTS_SENDS, FOR_BROKER, NONCE
 
 from .declined import not_supported
 from .gate import Gate, admin_codes
@@ -81,7 +81,7 @@ class MainPort:
                 return refuse_leaving(round_, conn, command)
         handler = round_.handlers.get(command.code)
         if handler is None:
-            return _not_supported(command)
+            return self._not_supported(command)
         try:
             answer = handler(round_, conn, command)
         except (NeedsMaster, DiskFull) as error:
@@ -89,6 +89,16 @@ class MainPort:
         if command.code in PULL_CODES and self.runs is not None:
             self.runs.note_handled(conn, is_held=answer is None)
         return _later(broker.disk_full, command, answer) if type(answer) in _UNFINISHED else answer
+
+    def role_fields(self) -> dict[str, str]:
+        """Return the fields of the answer to TRMQ_NONCE that describe the broker's present role."""
+        return {ACCEPTS_SENDS: "true" if self._latest_round.require().accepts_sends else "false"}
+
+    def _not_supported(self, command: Command) -> bytes:
+        """Refuse a request for which this port has no handler."""
+        # Without authentication there is no nonce. The empty field still shows a proxy that this broker is not Apache's.
+        fields = {NONCE: "", **self.role_fields()} if command.code == RequestCode.TRMQ_NONCE else None
+        return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, fields, remark=not_supported(command.code))
 
     def disk_failed(self, error: DiskFailed) -> None:
         """The client gets an error answer, and the broker stops."""
@@ -123,7 +133,7 @@ class VipPort(MainPort):
 
     def handle(self, conn: Connection, command: Command) -> Answer:
         if command.code in REQUESTS and REQUESTS[command.code].port == "main":
-            return _not_supported(command)
+            return self._not_supported(command)
         return super().handle(conn, command)
 
 
@@ -168,16 +178,12 @@ class AdminPort(MainPort):
         return super().handle(conn, command)
 
 
-def _not_supported(command: Command) -> bytes:
-    # Without authentication there is no nonce. The empty field still shows a proxy that this broker is not Apache's.
-    fields = {NONCE: ""} if command.code == RequestCode.TRMQ_NONCE else None
-    return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED, fields, remark=not_supported(command.code))
-
-
 def _guarded(port: MainPort) -> Service:
     """Put a `Gate` before the port if users must authenticate, or if admin commands are left to the admin listener."""
     config = port.broker.config
-    return Gate(port.broker, port, port.runs, admin_codes(config)) if config.authentication_enabled or config.admin_listen_port else port
+    if not config.authentication_enabled and not config.admin_listen_port:
+        return port
+    return Gate(port.broker, port, port.runs, elsewhere=admin_codes(config), role_fields=port.role_fields)
 
 
 def _local(port: MainPort) -> Service:
