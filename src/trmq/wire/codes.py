@@ -218,6 +218,7 @@ class RequestCode(IntEnum):
     TRMQ_COMPARE_FITNESS = 31005  # trmq only: an elected master and its slave tell each other how well they can serve
     TRMQ_READ_LOG = 31006  # trmq only: a member of a broker group asks another for the records that are damaged in its own log
     TRMQ_GIVE_UP = 31008  # trmq only: an operator gives up damaged records that have no sound copy
+    TRMQ_CHARGE_RATE = 31009  # trmq only: a slave tells its master what it has delivered to a consumer group with a rate limit
     TRMQ_RAFT_MESSAGE = 31020  # trmq only: a message between the members of a Raft group
     TRMQ_NEW_MASTERS = 31021  # trmq only: a name server tells a client which broker groups have a new master
     TRMQ_CHANGE_CONTROLLERS = 31022  # trmq only: an operator adds or removes a node of the controller

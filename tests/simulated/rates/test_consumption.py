@@ -1,6 +1,8 @@
 """A group's rate limit and its pause, with consumers of both protocols, in simulated time."""
 
 import json
+from collections import Counter
+from contextlib import suppress
 
 import pytest
 import trio
@@ -10,11 +12,13 @@ from simulated.broker.pair import Pair
 from simulated.client import lab, static_rig
 from simulated.grpc_proxy.rig import running
 from simulated.rates.rig import KINDS, Members, backlog, fill, shares
-from support.defects import known_defect
 from trmq.broker.membership.copies.table_follower import TableFollower
 from trmq.broker.serving.handlers.consume.pull import HeldPull
 from trmq.broker.tables import groups
+from trmq.errors import TrmqError
 from trmq.wire.codes import RequestCode, ResponseCode
+from trmq.wire.command import encode_response
+from trmq.wire.headers.replica import ChargeRate, ChargeRateResponse
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL, UNTIL_RESUMED
 from trmq_specs.clause import checks
 
@@ -283,7 +287,9 @@ async def test_a_broker_refuses_a_rate_that_is_none(autojump_clock, rate):
         assert (answer.code, "a number from 1 to" in answer.remark) == (ResponseCode.INVALID_PARAMETER, True)
 
 
-@known_defect("master and slave each give a group its rate")
+# --- at several brokers of one broker group
+
+
 async def test_master_and_slave_share_the_rate_of_a_group(autojump_clock):
     async def read(client):
         with trio.move_on_after(10):
@@ -302,3 +308,76 @@ async def test_master_and_slave_share_the_rate_of_a_group(autojump_clock):
             for name in "a", "a1":
                 nursery.start_soon(read, await Pair(rig).client(name))
     assert len(got) <= 11 * (10 + 2)  # the rate and a tenth, with a burst of 2 s
+
+
+async def limited_readers(rig, mq, names, rate=50):
+    """Limit the group, and start a reader at each of these brokers. Returns a function that measures their rates."""
+
+    async def read(name, client):
+        with suppress(TrmqError):  # a test may stop its broker
+            while True:
+                answer = await client.pull()
+                got[name] += len(harness.bodies(answer))
+                await trio.sleep(0.001)
+
+    async def rates(seconds=10):
+        got.clear()
+        await trio.sleep(seconds)
+        return [got[name] / seconds for name in names]
+
+    got = Counter()
+    await mq.admin.create_topic("T", queues=1)
+    await mq.admin.create_group("g")
+    await fill(mq, 32)
+    await mq.admin.limit_group("g", rate)
+    await trio.sleep(1)
+    for name in names:
+        rig.nursery.start_soon(read, name, await Pair(rig).client(name))
+    await trio.sleep(2)
+    return rates
+
+
+@pytest.mark.parametrize("rate", [5, 50, 1000])
+@pytest.mark.parametrize("names", [["a1"], ["a", "a1"], ["a1", "a2"], ["a", "a1", "a2"]], ids="+".join)
+async def test_the_brokers_give_one_rate_together_and_none_starves(autojump_clock, seed, names, rate):
+    async with lab.pair(seed=seed, slave_read_enable=True) as rig, rig.connect() as mq:
+        await rig.start_slave(2)
+        measure = await limited_readers(rig, mq, names, rate)
+        rates = await measure()
+        assert 0.9 * rate <= sum(rates) <= 1.1 * rate
+        assert min(rates) >= rate / len(names) / 2
+
+
+@pytest.mark.parametrize("fault", ["crash", "cut", "pause"])
+async def test_a_slave_gives_the_whole_rate_without_its_master_and_leaves_no_debt(autojump_clock, seed, fault):
+    async with lab.pair(seed=seed, slave_read_enable=True) as rig, rig.connect() as mq:
+        measure = await limited_readers(rig, mq, ["a1"])
+        master = rig.world.host("broker-a")
+        {"crash": rig.crash, "cut": lambda: rig.world.net.cut("broker-a", "broker-a1"), "pause": master.pause}[fault]()
+        assert 45 <= sum(await measure(8)) <= 55
+        rig.world.net.heal()
+        if fault == "pause":
+            master.resume()
+        assert 45 <= sum(await measure(8)) <= 55
+
+
+async def test_a_master_of_an_earlier_release_gets_one_report(autojump_clock, monkeypatch):
+    def refuse(round_, conn, command):
+        reports.append(command)
+        return encode_response(command, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
+
+    reports = []
+    async with lab.pair(slave_read_enable=True) as rig, rig.connect() as mq:
+        monkeypatch.setitem(rig.brokers["a"].round.handlers, RequestCode.TRMQ_CHARGE_RATE, refuse)
+        measure = await limited_readers(rig, mq, ["a1"])
+        assert 45 <= sum(await measure()) <= 55
+        assert len(reports) <= 2  # a second one may have waited behind the first
+
+
+async def test_deliveries_under_a_former_rate_cost_nothing_of_a_lower_one(autojump_clock):
+    async with harness.running() as rig:
+        client = await rig.client()
+        await limit(client, rate=1)
+        for rate, messages, wait_ms in (1000, 100, 0), (0, 100, 0), (1, -5, 0), (1, 2, 1750):
+            answer = await client.ask(RequestCode.TRMQ_CHARGE_RATE, ChargeRate("g", rate, messages))
+            assert answer.header(ChargeRateResponse).wait_ms == wait_ms

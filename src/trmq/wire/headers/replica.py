@@ -76,6 +76,20 @@ class MetadataChanged(Header):
     """The records below this log offset have the change. Without it, the slave must copy the table."""
 
 
+class ChargeRate(Header):
+    """TRMQ_CHARGE_RATE (31009), slave to master: the slave has delivered `messages` to a consumer group that is limited to `rate`."""
+
+    consumer_group: str
+    rate: Int64
+    messages: Int64
+
+
+class ChargeRateResponse(Header):
+    """Answer to TRMQ_CHARGE_RATE (31009): the slave must deliver nothing to that consumer group for `wait_ms`."""
+
+    wait_ms: Int64
+
+
 class ChangeRole(Header):
     """TRMQ_CHANGE_ROLE (31003), operator to broker: serve with this role and id. The broker answers, then closes all connections and
     changes."""

@@ -39,6 +39,8 @@ from trmq.wire.command import Command
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX
 from trmq.wire.headers.replica import MetadataChanged
 
+from .rate_reports import RateReports
+
 logger = logging.getLogger("trmq.replica")
 
 TABLE_BYTES_MAX = 1 << 30
@@ -216,6 +218,7 @@ class SlaveRole:
             own.start_soon(self.tables.run)
             own.start_soon(self._await_client_port)
             own.start_soon(self._reconnect)
+            own.start_soon(RateReports(self._broker.throttles, self._source).run)
             # This log has lost its tail through damage. The broker must not become the master until it has copied that tail again.
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)

@@ -4,6 +4,9 @@ Such requests stand in one line for each group, and take turns. A turn is worth 
 arrivals in its queue do not wake it, so a group that waits costs producers and other groups nothing. If its deadline comes before its turn,
 the next request of that client for that queue gets its place. So no queue and no member starves, however long the line is.
 
+A master also counts the messages that its slaves deliver (`RateReports`). The brokers then take turns: the next turn of each is due when
+all messages are paid for that were counted up to its last turn.
+
 Upholds P-RATE-1, P-RATE-2.
 """
 
@@ -13,6 +16,7 @@ import heapq
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from typing import NamedTuple, TypeAlias
 
@@ -54,10 +58,13 @@ class Throttle:
     A handler asks for the request's `allowance`. If that is 0, it holds the request and calls `line_up`. Otherwise it reports the delivered
     messages with `took`.
 
-    Here a *place* is a position in the line. A lower number comes first.
+    Here a *place* is a position in the line. A lower number comes first. `delivered(rate, messages)` is told of each delivery under a rate.
     """
 
-    def __init__(self, driver: HoldDriver[Connection], now_ms: Callable[[], int], places: Iterator[int]) -> None:
+    def __init__(
+        self, driver: HoldDriver[Connection], now_ms: Callable[[], int], places: Iterator[int], delivered: Callable[[int, int], None]
+    ) -> None:
+        self._delivered = delivered
         self._driver = driver
         self._now_ms = now_ms
         self._places = places
@@ -65,6 +72,10 @@ class Throttle:
         self.waits = 0
         """The requests that had to wait for a turn, or for the end of a pause."""
         self._bucket: Bucket | None = None
+        self._turn_by = math.inf
+        """At a master: its next turn is due by this time, although slaves have added to the bucket's debt since its last turn."""
+        self._no_turn_before = -math.inf
+        """At a slave: the time of its next turn, according to its master."""
         self._line: list[tuple[int, int, Hold[Connection]]] = []
         """A heap by place. It may have holds that have ended, also with the same place as their client's next request."""
         self._sweep_at = SWEEP_MIN
@@ -73,6 +84,8 @@ class Throttle:
 
     def set_limit(self, limit: GroupLimit) -> None:
         self.limit = limit
+        self._turn_by = math.inf
+        self._no_turn_before = -math.inf
         if not limit.rate:
             self._bucket = None
         elif self._bucket is None:
@@ -109,6 +122,20 @@ class Throttle:
         self._kept.pop((conn.peer, key), None)
         if self._bucket is not None:
             self._bucket.take(messages, trio.current_time())
+            self._turn_by = math.inf
+            self._delivered(self.limit.rate, messages)
+
+    def slave_took(self, messages: int) -> float:
+        """Charge the messages that a slave has delivered. Returns the seconds until that slave's next turn. The group must have a rate."""
+        assert self._bucket is not None
+        now = trio.current_time()
+        self._turn_by = min(self._turn_by, self._bucket.open_at)  # otherwise two busy slaves would leave the master no turn
+        self._bucket.take(messages, now)
+        return max(0.0, self._bucket.open_at - now)
+
+    def delay_turn(self, wait_s: float) -> None:
+        """At a slave: give the group no turn for this long, because other brokers have used its rate."""
+        self._no_turn_before = trio.current_time() + wait_s
 
     def line_up(self, hold: Hold[Connection]) -> None:
         """Park a held request in the line, at its client's kept place or else at the end. At its turn, its `look` is called."""
@@ -154,7 +181,9 @@ class Throttle:
         """The Trio time from which the group may have messages again."""
         if self.is_paused:
             return trio.current_time() + (self.limit.paused_until_ms - self._now_ms() + 1) / 1000
-        return -math.inf if self._bucket is None else self._bucket.open_at
+        if self._bucket is None:
+            return -math.inf
+        return max(self._no_turn_before, min(self._bucket.open_at, self._turn_by))
 
     def _set_alarm(self) -> None:
         """Have `_ring` called when the next turn is due, unless an earlier alarm is set."""
@@ -189,6 +218,8 @@ class Throttles:
         self.table: dict[str, Throttle] = {}
         self._changed_ms: dict[str, int] = {}
         self._places = count(1)
+        self.on_delivered: Callable[[str, int, int], None] | None = None
+        """At a slave: gets the consumer group, its rate and the number of messages, for each delivery under a rate."""
         groups.on_attributes = self._follow
 
     def get(self, group: str) -> Throttle | None:
@@ -200,6 +231,11 @@ class Throttles:
             return None
         return throttle
 
+    def with_rate(self, group: str, rate: int) -> Throttle | None:
+        """The group's throttle if the group has this rate, or else None. A slave learns of a new rate later than its master."""
+        throttle = self.table.get(group)
+        return throttle if throttle is not None and rate > 0 and throttle.limit.rate == rate else None
+
     def limit_of(self, group: str) -> GroupLimit:
         return NO_LIMIT if (throttle := self.table.get(group)) is None else throttle.limit.at(self._now_ms())
 
@@ -209,13 +245,17 @@ class Throttles:
             return math.inf
         return max(0, self._now_ms() - changed_ms)
 
+    def _delivered(self, group: str, rate: int, messages: int) -> None:
+        if self.on_delivered is not None:
+            self.on_delivered(group, rate, messages)
+
     def _follow(self, group: str) -> None:
         """Create, update or remove the group's throttle, after its attributes may have changed."""
         config = self._groups.get(group)
         throttle = self.table.get(group)
         limit = NO_LIMIT if config is None else GroupLimit.of(config.attributes)
         if throttle is None and limit.at(self._now_ms()) != NO_LIMIT:
-            throttle = self.table[group] = Throttle(self._driver, self._now_ms, self._places)
+            throttle = self.table[group] = Throttle(self._driver, self._now_ms, self._places, partial(self._delivered, group))
         if throttle is not None and limit != throttle.limit:
             throttle.set_limit(limit)
             self._changed_ms[group] = max(self._now_ms(), limit.paused_until_ms)

@@ -88,7 +88,7 @@ from trmq.wire.headers.pull import (
     UpdateConsumerOffset,
     ViewMessage,
 )
-from trmq.wire.headers.replica import ChangeRole, ChangeVoters, Join, ReadLog, SwitchVoters, TransferMaster
+from trmq.wire.headers.replica import ChangeRole, ChangeVoters, ChargeRate, Join, ReadLog, SwitchVoters, TransferMaster
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
@@ -234,6 +234,7 @@ TABLE = (
     Request(Code.GET_BROKER_RUNTIME_INFO, None, runtime_info.runtime_info, "any", "Get", "cluster"),
     Request(Code.TRMQ_JOIN, Join, replica.join, "any", "Update", "super"),
     Request(Code.TRMQ_READ_LOG, ReadLog, log_copy.read_log, "any", "Get", "super"),
+    Request(Code.TRMQ_CHARGE_RATE, ChargeRate, replica.charge_rate, "any", "Get", "super", "now"),
     Request(Code.TRMQ_GIVE_UP, GiveUp, log_copy.give_up, "any", "Update", "super"),
     Request(Code.TRMQ_CHANGE_ROLE, ChangeRole, replica.change_role, "any", "Update", "cluster"),
     Request(Code.TRMQ_CHANGE_VOTERS, ChangeVoters, failover.change_voters, "master", "Update", "cluster"),

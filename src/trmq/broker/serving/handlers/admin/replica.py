@@ -1,4 +1,4 @@
-"""Replication requests: JOIN, role change, and the HA status (907).
+"""Replication requests: JOIN, a slave's use of a rate, role change, and the HA status (907).
 
 Source: ref:ha#3; `AdminBrokerProcessor#getBrokerHaStatus`.
 """
@@ -25,7 +25,7 @@ from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.report import HAClientRuntimeInfo, HAConnectionRuntimeInfo, HARuntimeInfo
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.headers.replica import ChangeRole, Join
+from trmq.wire.headers.replica import ChangeRole, ChargeRate, ChargeRateResponse, Join
 
 
 @waits_for_the_disk
@@ -53,6 +53,14 @@ def join(round_: Round, conn: Connection, command: Command) -> Answer:
         note_lacking_messages(opened, header.max_offset)
     answer = replace(with_divergences(opened, answer), ha_address=broker.registration.ha_address, records_all=lacks_from is None)
     return encode_response(command, ResponseCode.SUCCESS, answer)
+
+
+def charge_rate(round_: Round, conn: Connection, command: Command) -> Answer:
+    """Charge a slave's deliveries to the rate of their consumer group, and tell the slave when its next turn is due."""
+    header = command.header(ChargeRate)
+    throttle = round_.broker.throttles.with_rate(header.consumer_group, header.rate)
+    wait_s = 0.0 if throttle is None or header.messages <= 0 else throttle.slave_took(header.messages)
+    return encode_response(command, ResponseCode.SUCCESS, ChargeRateResponse(wait_ms=round(wait_s * 1000)))
 
 
 def change_role(round_: Round, conn: Connection, command: Command) -> Answer:
