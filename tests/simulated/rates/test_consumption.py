@@ -10,15 +10,17 @@ import trio
 from simulated.broker import harness, lite_helpers, popping
 from simulated.broker.pair import Pair
 from simulated.client import lab, static_rig
+from simulated.failover import group as elected
 from simulated.grpc_proxy.rig import running
 from simulated.rates.rig import KINDS, Members, backlog, fill, shares
 from trmq.broker.membership.copies.table_follower import TableFollower
+from trmq.broker.services.clients.throttles import SLAVE_DEBT_MAX_S
 from trmq.broker.serving.handlers.consume.pull import HeldPull
 from trmq.broker.tables import groups
 from trmq.errors import TrmqError
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import encode_response
-from trmq.wire.headers.replica import ChargeRate, ChargeRateResponse
+from trmq.wire.headers.replica import ChargeRate, ChargeRateResponse, Join
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL, UNTIL_RESUMED
 from trmq_specs.clause import checks
 
@@ -374,10 +376,74 @@ async def test_a_master_of_an_earlier_release_gets_one_report(autojump_clock, mo
         assert len(reports) <= 2  # a second one may have waited behind the first
 
 
+async def report(rig, rate, messages, slave="a1"):
+    """Send a report on the slave's own connection to its master. Returns the wait in the answer, in milliseconds."""
+    conn = await rig.brokers[slave].role._joining.connection()
+    answer = await conn.request(RequestCode.TRMQ_CHARGE_RATE, ChargeRate("g", rate, messages), timeout=3)
+    assert answer.code == ResponseCode.SUCCESS
+    return answer.header(ChargeRateResponse).wait_ms
+
+
 async def test_deliveries_under_a_former_rate_cost_nothing_of_a_lower_one(autojump_clock):
-    async with harness.running() as rig:
-        client = await rig.client()
-        await limit(client, rate=1)
+    async with lab.pair(slave_read_enable=True) as rig, rig.connect() as mq:
+        await limited_readers(rig, mq, [], rate=1)
         for rate, messages, wait_ms in (1000, 100, 0), (0, 100, 0), (1, -5, 0), (1, 2, 1750):
-            answer = await client.ask(RequestCode.TRMQ_CHARGE_RATE, ChargeRate("g", rate, messages))
-            assert answer.header(ChargeRateResponse).wait_ms == wait_ms
+            assert await report(rig, rate, messages) == wait_ms
+
+
+@pytest.mark.parametrize("admin_port", [0, 10999])
+@pytest.mark.parametrize("joins_as", [None, 7])
+async def test_only_a_slave_that_replicates_may_report(autojump_clock, joins_as, admin_port):
+    async with lab.pair(slave_read_enable=True, admin_listen_port=admin_port) as rig, rig.connect() as mq:
+        measure = await limited_readers(rig, mq, ["a", "a1"])
+        master = rig.brokers["a"]
+        client = await Pair(rig).client(name="other")
+        if joins_as is not None:
+            join = Join(
+                cluster_name=master.config.broker_cluster_name,
+                broker_name="a",
+                broker_id=joins_as,
+                broker_addr="127.0.0.9:1",
+                store_id="other",
+                segment_size=master.store.log.segment_size,
+                min_offset=0,
+                max_offset=0,
+            )
+            assert (await client.ask(RequestCode.TRMQ_JOIN, join)).code == ResponseCode.SUCCESS
+        for sender in client, await Pair(rig).client("a1"):
+            answer = await sender.ask(RequestCode.TRMQ_CHARGE_RATE, ChargeRate("g", 50, 10**12))
+            assert answer.code == ResponseCode.NO_PERMISSION
+        assert 45 <= sum(await measure(4)) <= 55
+
+
+@pytest.mark.parametrize("mode", elected.MODES)
+async def test_an_elected_master_accepts_the_reports_of_its_slaves(autojump_clock, mode):
+    async with elected.group(mode) as made:
+        master = await made.master()
+        await trio.sleep(5)
+        for slave in made.others(master):
+            assert await report(made.lab, 50, 1, slave) == 0
+
+
+async def test_a_huge_report_costs_only_a_few_seconds_of_the_rate(autojump_clock):
+    async with lab.pair(slave_read_enable=True) as rig, rig.connect() as mq:
+        measure = await limited_readers(rig, mq, ["a", "a1"])
+        assert await report(rig, 50, 10**12) == SLAVE_DEBT_MAX_S * 1000
+        await trio.sleep(SLAVE_DEBT_MAX_S + 2)
+        rates = await measure()
+        assert 45 <= sum(rates) <= 55
+        assert min(rates) >= 12
+
+
+@pytest.mark.parametrize("pause_s", [0.05, 1, SLAVE_DEBT_MAX_S, SLAVE_DEBT_MAX_S + 1.2])
+async def test_repeated_reports_do_not_starve_the_consumers_of_the_master(autojump_clock, pause_s):
+    async def keep_reporting():
+        while True:
+            assert await report(rig, 50, 10**12) <= (SLAVE_DEBT_MAX_S + 1) * 1000
+            await trio.sleep(pause_s)
+
+    async with lab.pair(slave_read_enable=True) as rig, rig.connect() as mq, trio.open_nursery() as nursery:
+        measure = await limited_readers(rig, mq, ["a"])
+        nursery.start_soon(keep_reporting)
+        assert 50 / 6 <= sum(await measure(30)) <= 50
+        nursery.cancel_scope.cancel()

@@ -77,7 +77,10 @@ class MetadataChanged(Header):
 
 
 class ChargeRate(Header):
-    """TRMQ_CHARGE_RATE (31009), slave to master: the slave has delivered `messages` to a consumer group that is limited to `rate`."""
+    """TRMQ_CHARGE_RATE (31009), slave to master: the slave has delivered `messages` to a consumer group that is limited to `rate`.
+
+    The master accepts it only on the connection of that slave's JOIN, and only while the slave is connected to the HA port.
+    """
 
     consumer_group: str
     rate: Int64

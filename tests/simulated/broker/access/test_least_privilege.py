@@ -124,6 +124,8 @@ async def test_only_a_super_user_replicates_also_without_policies(autojump_clock
         whole_log = {"clusterName": "C", "brokerName": "b", "offset": "0", "size": "1000"}
         assert (await shop.ask(RequestCode.TRMQ_READ_LOG, whole_log)).code == DENIED
         assert (await shop.ask(RequestCode.TRMQ_GIVE_UP)).code == DENIED
+        refusal = await shop.ask(RequestCode.TRMQ_CHARGE_RATE)
+        assert (refusal.code, "replicating" in refusal.remark) == (DENIED, False)  # refused before its handler runs
 
 
 async def test_the_check_for_damage_tells_nothing_about_other_bytes(autojump_clock: MockClock) -> None:

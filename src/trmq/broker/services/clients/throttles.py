@@ -5,7 +5,8 @@ arrivals in its queue do not wake it, so a group that waits costs producers and 
 the next request of that client for that queue gets its place. So no queue and no member starves, however long the line is.
 
 A master also counts the messages that its slaves deliver (`RateReports`). The brokers then take turns: the next turn of each is due when
-all messages are paid for that were counted up to its last turn.
+all messages are paid for that were counted up to its last turn. No report can stall a group: reports add at most `SLAVE_DEBT_MAX_S`
+of debt, and the master goes on with `MASTER_SHARE_MIN` of the rate meanwhile.
 
 Upholds P-RATE-1, P-RATE-2.
 """
@@ -36,6 +37,10 @@ PLACE_KEPT_S = 60.0
 """How long a place in the line waits for its client's next request."""
 RECHECK_S = 5.0
 """The longest time between two alarms of a line. A pause ends by the wall clock, which may step."""
+SLAVE_DEBT_MAX_S = 5.0
+"""The reports of slaves raise a group's debt to at most this time."""
+MASTER_SHARE_MIN = 0.25
+"""The part of a group's rate that the master may deliver while the messages of its slaves are not paid for."""
 ANY_COUNT = 1 << 30
 """The allowance of a group without a rate."""
 SWEEP_MIN = 64
@@ -74,6 +79,8 @@ class Throttle:
         self._bucket: Bucket | None = None
         self._turn_by = math.inf
         """At a master: its next turn is due by this time, although slaves have added to the bucket's debt since its last turn."""
+        self._slaves_paid_at = -math.inf
+        """At a master: the time at which the messages of the last report are paid for."""
         self._no_turn_before = -math.inf
         """At a slave: the time of its next turn, according to its master."""
         self._line: list[tuple[int, int, Hold[Connection]]] = []
@@ -121,8 +128,11 @@ class Throttle:
         """Charge delivered messages to the rate. The client has had its turn, so its kept place ends."""
         self._kept.pop((conn.peer, key), None)
         if self._bucket is not None:
-            self._bucket.take(messages, trio.current_time())
+            now = trio.current_time()
+            self._bucket.take(messages, now)
             self._turn_by = math.inf
+            if now < self._slaves_paid_at:
+                self._turn_by = now + messages / (self.limit.rate * MASTER_SHARE_MIN)
             self._delivered(self.limit.rate, messages)
 
     def slave_took(self, messages: int) -> float:
@@ -130,7 +140,10 @@ class Throttle:
         assert self._bucket is not None
         now = trio.current_time()
         self._turn_by = min(self._turn_by, self._bucket.open_at)  # otherwise two busy slaves would leave the master no turn
+        latest = max(self._bucket.open_at, now + SLAVE_DEBT_MAX_S)
         self._bucket.take(messages, now)
+        self._bucket.open_at = min(self._bucket.open_at, latest)
+        self._slaves_paid_at = min(self._bucket.open_at, now + SLAVE_DEBT_MAX_S)
         return max(0.0, self._bucket.open_at - now)
 
     def delay_turn(self, wait_s: float) -> None:

@@ -57,10 +57,25 @@ def join(round_: Round, conn: Connection, command: Command) -> Answer:
 
 def charge_rate(round_: Round, conn: Connection, command: Command) -> Answer:
     """Charge a slave's deliveries to the rate of their consumer group, and tell the slave when its next turn is due."""
+    if not _is_of_replicating_slave(round_.replication, conn):
+        remark = "this broker accepts a report of delivered messages only from a slave that is replicating its commit log"
+        raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     header = command.header(ChargeRate)
     throttle = round_.broker.throttles.with_rate(header.consumer_group, header.rate)
     wait_s = 0.0 if throttle is None or header.messages <= 0 else throttle.slave_took(header.messages)
     return encode_response(command, ResponseCode.SUCCESS, ChargeRateResponse(wait_ms=round(wait_s * 1000)))
+
+
+def _is_of_replicating_slave(replication: Replication, conn: Connection) -> bool:
+    """Whether a slave has sent its JOIN on this connection, and is connected to the HA port with a token.
+
+    A JOIN alone shows nothing: without authentication, any client may send one. An Apache slave has no store id, and sends no JOIN.
+    """
+    joined = replication.joined.get(conn)
+    if joined is None or not joined.store_id or replication.master is None:
+        return False
+    connected = replication.master.sessions.connected(joined.broker_id)
+    return connected is not None and connected.store_id == joined.store_id
 
 
 def change_role(round_: Round, conn: Connection, command: Command) -> Answer:
