@@ -180,17 +180,18 @@ class Directory:
         elif not masters:
             group.lost_at = now
 
-    def refused(self, name: str, address: str) -> bool:
+    def refused(self, name: str, address: str, successor: str = "") -> bool:
         """Note that this broker has said that it is not the master. Returns whether a name server lists another, which now gets its turn.
 
         A proxy that starts while the name servers disagree has seen no change to go by. The broker stays a candidate, because the true
-        master also refuses for a moment, for example without its lease.
+        master also refuses for a moment, for example without its lease. `successor` has said that it accepts sends, so it gets the turn if
+        it is still listed.
         """
         group = self.groups.get(name)
         if group is None or group.master != address or group.lost_at is not None:
             return False
         masters = sorted({address, *self._candidates(name)})
-        group.master = masters[(masters.index(address) + 1) % len(masters)]
+        group.master = successor if successor in masters else masters[(masters.index(address) + 1) % len(masters)]
         return group.master != address
 
     def other_masters(self, name: str, address: str) -> list[str]:

@@ -207,9 +207,9 @@ class Relay:
         self._directory.unreachable(group, address, trio.current_time())
         self._watch.poll_now()
 
-    def _refused(self, group: str, address: str) -> None:
+    def _refused(self, group: str, address: str, successor: str = "") -> None:
         """Note that a broker has said that it is not the master. Poll at once if a name server lists another one."""
-        if self._directory.refused(group, address):
+        if self._directory.refused(group, address, successor):
             self._watch.poll_now()
 
     async def _check_master(self, group: str, address: str) -> None:
@@ -223,8 +223,8 @@ class Relay:
         if answers.get(address) != "false":
             return
         answers, _ = await ask_each(others, self._accepts_sends, patience=ASK_S)
-        if "true" in answers.values():
-            self._refused(group, address)
+        if accepting := [other for other in others if answers.get(other) == "true"]:
+            self._refused(group, address, successor=accepting[0])
 
     async def _accepts_sends(self, address: str) -> str | None:
         """Ask a broker for its field `ACCEPTS_SENDS`. Returns None for Apache's broker and earlier releases. Raises `TrmqError`."""

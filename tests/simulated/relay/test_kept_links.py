@@ -357,6 +357,29 @@ async def test_tls_that_passes_through_leaves_a_slave_only_for_a_broker_that_acc
             assert relay._directory.groups["a"].master == lab.address("a" if other.startswith("master") else "a1")
 
 
+@pytest.mark.parametrize(("first", "other"), [("a1", "a2"), ("a2", "a1")])
+async def test_of_three_listed_masters_the_proxy_takes_the_one_that_accepts_sends(autojump_clock, monkeypatch, tmp_path, first, other):
+    async def ask_with_three_masters(watch, server):
+        name = {SECOND_NAMES: first, third_names: other}.get(server[0], "a")
+        await trio.sleep(0.01 if name == first else 0.02)
+        return {"a": {0: lab.address(name)}}
+
+    third_names = "10.0.5.2"
+    ca = Authority(tmp_path / "ca")
+    monkeypatch.setattr(Watch, "_ask", ask_with_three_masters)
+    async with cluster() as lab:
+        keys = ca.mutual(lab.ip("proxy")) | {"tls_mode": "permissive", "tls_enable": False}
+        await lab.start_names("second", SECOND_NAMES)
+        await lab.start_names("third", third_names)
+        await lab.start_master(**keys)
+        await lab.start_slave(**keys)
+        await lab.start_slave(2, **keys)
+        relay = await lab.start_proxy(namesrv_addr=f"{BOTH['namesrv_addr']};{third_names}:9876", **keys)
+        assert relay._directory.groups["a"].master == lab.address(first)
+        await answers(await raw(lab, send(0), host=client_host(lab.world.host("client"), ca.client())), 1)
+        assert relay._directory.groups["a"].master == lab.address("a")
+
+
 @pytest.mark.slow
 async def test_a_stop_does_not_wait_for_a_producer_whose_sends_the_proxy_has_moved(autojump_clock):
     async with cluster() as lab:
