@@ -353,3 +353,30 @@ async def test_a_node_with_an_older_file_finds_an_id_that_was_added_again_elsewh
         await trio.sleep(5)
         used = rig.controllers[kept].node.peers.group.peers
     assert used == peers
+
+
+async def test_all_nodes_return_to_the_list_of_their_last_start_after_an_id_was_added_again_elsewhere(autojump_clock, seed):
+    """The files of the two other nodes look unedited. Their addresses must still win over the saved ones, or they would miss the node."""
+    async with controllers(seed, 3) as rig:
+        leader = await rig.leader()
+        kept, moved = (name for name in rig.names if name != leader)
+        change = rig.controllers[leader].node.change_members
+        await trio.sleep(1)
+        await change(listed(sorted(name[1:] for name in (leader, kept))))
+        rig.crash(moved)
+        peers = listed("012").replace(f"-{moved}:", "-elsewhere:")
+        await start_controller(rig.world, rig.nursery, "elsewhere", controller_peers=peers, controller_self_id=moved)
+        await change(peers)
+        await trio.sleep(1)
+        rig.crash(leader)  # the election writes to the other node's log file, which saves the new address
+        await trio.sleep(5)
+        rig.world.host(moved).disk = rig.world.host("elsewhere").disk.clone().crash("kill")
+        rig.world.host("elsewhere").crash()
+        rig.crash(kept)
+        for name in rig.names:
+            await rig.start(name)
+        await trio.sleep(5)
+        assert {one.node.peers.group.peers for one in rig.controllers.values()} == {listed("012")}
+        rig.crash(kept)  # the majority now needs the node that has moved back
+        await trio.sleep(5)
+        await rig.leader()
