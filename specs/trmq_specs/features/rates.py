@@ -11,8 +11,9 @@ Apache's long polling, which is described in ref:client#4, and in ref:features#3
 
 - A rate limit does not set the rate at which the application's message handlers run. A consumer still processes the messages that it has
   already fetched.
-- A consumer group may exceed its rate limit while some of its consumers read from the master, and others read from a slave because they
-  cannot reach the master.
+- A consumer group may exceed its rate limit while some of its consumers read from the master and others from a slave, if that slave cannot
+  reach the master, or if one of these brokers is Apache's or runs trmq 0.4.0. A consumer group may also exceed a limit that is so low
+  that one message from each of these brokers uses up more than five seconds of the limit.
 - A slave may not know the rate limits of the consumer groups before it has copied the list of consumer groups from its master.
 """
 
