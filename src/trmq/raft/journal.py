@@ -110,7 +110,7 @@ class Journal:
         head, *rest = records = _records(data)
         if dropped := len(data) - sum(_HEAD.size + len(record) for record in records):
             log.warning(
-                "the last %d bytes of %s are no whole record, and are dropped: unless a crash tore them, check the disk",
+                "the last %d bytes of %s are an incomplete record, and are dropped: unless a crash interrupted the write, check the disk",
                 dropped,
                 self._path,
             )

@@ -203,7 +203,7 @@ class Node:
         await self.settle()
         group = self.peers.group
         if len(peers) > LIST_MAX:
-            raise ConfigError(f"the list has {len(peers)} characters: it may have {LIST_MAX}")
+            raise ConfigError(f"the list has {len(peers)} characters: it may have at most {LIST_MAX}")
         wanted = group.with_peers(peers)
         if wanted.addresses == group.addresses:
             return wanted
@@ -242,7 +242,7 @@ class Node:
             await self._lead_until(lambda: not missing())
         if names := ", ".join(missing()):
             raise CannotVoteYet(
-                f"the new list counts, but {names} cannot vote yet, so stop no node: a new node must first hear from all others, "
+                f"the new list is in effect, but {names} cannot vote yet, so stop no node: a new node must first hear from all others, "
                 "and logs which are missing; repeat the command until it succeeds, or remove that node"
             )
 

@@ -64,7 +64,7 @@ def check_tls(config: BrokerConfig) -> None:
     if not config.dials_tls:
         log.warning("TLS ends at this proxy, and the requests go on to the brokers in plain text: set tls.enable=true to encrypt them")
     elif config.tls_client_cert_path and config.tls_client_auth == "none":
-        problem = "with remotingTlsEndsAtProxy, clients without a certificate would reach the brokers with this proxy's"
+        problem = "with remotingTlsEndsAtProxy, clients without a certificate would reach the brokers with this proxy's certificate"
         raise ConfigError(f"{problem}: set tls.server.need.client.auth=require, or optional to allow that")
 
 
@@ -229,7 +229,7 @@ class Links:
             with destination.while_copying():
                 # The master's port leads to a slave. Apache's slave must get no pops, and the proxy cannot see them inside TLS.
                 if destination.is_stand_in and not await self._stand_ins.takes_pops(address):
-                    destination.warn("pops", f"its TLS could hide pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
+                    destination.warn("pops", f"TLS hides the client's pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
                     return
                 await self._check_master(destination.group, address)
                 await broker.send_all(first)

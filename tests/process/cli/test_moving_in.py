@@ -123,7 +123,7 @@ def test_a_running_broker_keeps_its_log_and_its_own_name_server(conf, serving, t
     file = conf(f"mappedFileSizeCommitLog=1048576\nstorePathRootDir={tmp_path}/s1\nstorePathCommitLog={tmp_path}/s1/commitlog")
     with serving(file) as (namesrv, _), connect(namesrv) as mq:
         assert "seems to be the log of another store" in trmq("serve", "-c", file, "--store", tmp_path / "s2").sentence
-        with pytest.raises(RemoteRefused, match="leave its own"):
+        with pytest.raises(RemoteRefused, match="leave the name server of its own"):
             mq.admin.update_broker_config(mq.admin.masters()[0].address, {"namesrvAddr": "127.0.0.1:1"})
 
 

@@ -112,8 +112,8 @@ def test_a_store_where_no_folder_can_be(tmp_path: Path) -> None:
     for store in (tmp_path / "file", tmp_path / "file" / "below"):
         done = serve(store)
         assert done.code == USAGE
-        assert "a file stands where a folder must be" in done.sentence
-        assert "set storePathRootDir to another folder" in done.sentence
+        assert "a file stands where a directory must be" in done.sentence
+        assert "set storePathRootDir to another directory" in done.sentence
     assert (tmp_path / "file").read_text() == "not a folder"
 
 
@@ -123,7 +123,7 @@ def test_a_folder_that_cannot_be_written() -> None:
     done = serve(Path("/proc/trmq"))
     assert done.code == USAGE
     assert "/proc/trmq" in done.sentence
-    assert "set storePathRootDir to another folder" in done.sentence
+    assert "set storePathRootDir to another directory" in done.sentence
 
 
 @pytest.mark.skipif(os.name == "nt" or os.geteuid() == 0, reason="root may write where permissions say no")
@@ -131,7 +131,7 @@ def test_a_folder_without_permission(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     done = serve(tmp_path / "store")
     assert done.code == USAGE
-    assert "give this user the right to write" in done.sentence
+    assert "give this user the permission to write" in done.sentence
 
 
 @pytest.mark.parametrize("part", ["commitlog", "consumequeue", "index", "config"])
@@ -139,7 +139,7 @@ def test_a_file_in_place_of_a_part_of_the_store(tmp_path: Path, part: str) -> No
     (tmp_path / part).write_text("")
     done = serve(tmp_path)
     assert done.code == USAGE
-    assert f"{part} in the store is a file where a folder must be" in done.sentence
+    assert f"{part} in the data directory is a file where a directory must be" in done.sentence
 
 
 # --------------------------------------------------------------------------------------------------- a store that was written before
@@ -214,8 +214,8 @@ def test_a_store_in_use(copy: Callable[..., Server]) -> None:
     server = copy("clean").start()
     done = serve(server.store)
     assert done.code == FAILED
-    assert f"process {server.pid} holds the store" in done.sentence
-    assert "set storePathRootDir to another folder" in done.sentence
+    assert f"process {server.pid} holds the lock of the data directory" in done.sentence
+    assert "set storePathRootDir to another directory" in done.sentence
     server.check()
     assert server.end() == 0, server.errors()
 
@@ -325,7 +325,7 @@ def test_settings_without_whole_content(copy: Callable[..., Server], content: by
         (server.store / "config" / name).write_bytes(content)
     done = refused(server)
     assert done.code == USAGE
-    assert "config/topics.json in the store" in done.sentence
+    assert "config/topics.json in the data directory" in done.sentence
     assert "trmq store forget STORE" in done.sentence
     for name in ("topics.json", "topics.json.bak"):
         (server.store / "config" / name).unlink()

@@ -40,7 +40,7 @@ async def test_one_node_becomes_three_and_the_first_is_removed_while_brokers_ser
 
         master = await made.master()
         world.host("n1")
-        with pytest.raises(RemoteRefused, match="start n1 with an empty folder"):
+        with pytest.raises(RemoteRefused, match="start n1 with an empty data directory"):
             await change(listed("01"))
         for name, names in (("n1", "01"), ("n2", "012")):
             await start(made, running, name, names)
@@ -135,7 +135,7 @@ async def test_a_node_of_three_does_not_start_alone(autojump_clock, seed):
         (listed("013"), "12", "exactly one"),
         (listed("01") + ";n2-other:1", "12", "exactly one"),
         (listed("0123"), "1", "start or remove n2 first"),
-        (listed("0124"), "12", "n4 has not called"),
+        (listed("0124"), "12", "n4 has not contacted the leader"),
         (listed("01"), "2", "no majority would run: start n1"),
         (listed("01"), "1", None),
         (listed("0123"), "12", None),

@@ -36,7 +36,7 @@ def join(round_: Round, conn: Connection, command: Command) -> Answer:
     header = command.header(Join)
     master = round_.replication.master
     if master is None:
-        raise RemoteProtocolError(f"the broker at {broker.public_address} is no master", ResponseCode.NO_PERMISSION)
+        raise RemoteProtocolError(f"the broker at {broker.public_address} is not a master", ResponseCode.NO_PERMISSION)
     log_id = opened.identity.log_id or opened.identity.store_id
     lacks_from = opened.group_file.lacks_from
     if header.max_offset == header.min_offset and lacks_from is None:
@@ -148,7 +148,7 @@ def own_table(round_: Round, conn: Connection, command: Command) -> HandlerSteps
     broker = round_.broker
     path = users.PATH if command.code == RequestCode.TRMQ_GET_USERS else command.ext.get("path", "")
     if (table := broker.tables.by_path.get(path)) is None or not table.is_own:
-        raise RemoteProtocolError("this broker has no such table", ResponseCode.QUERY_NOT_FOUND)
+        raise RemoteProtocolError("this broker has no such metadata file", ResponseCode.QUERY_NOT_FOUND)
     fields = {users.COPIED_BELOW: str(0 if broker.is_slave else round_.opened.store.max_phy)}
     text = yield from joined_in_steps(table.encode())
     return encode_response(command, ResponseCode.SUCCESS, fields, body=text)
