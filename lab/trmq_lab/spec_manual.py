@@ -122,6 +122,8 @@ def statement(clause: Clause) -> list[str]:
     promise, exemptions = promise_and_exemptions(clause)
     first, *rest = sentences(promise)
     listed = ["Exemptions:", "", *(f"- {labelled(one, clause.id)}" for one in exemptions), ""] if exemptions else []
+    if exemptions:
+        rest.append("This promise has the conditions or exceptions that are listed below.")
     return [" ".join([f"**{first}**", *rest]), "", *listed]
 
 
@@ -141,7 +143,8 @@ def _source_of(module: str) -> str:
 
 def model_entry(model: type) -> str:
     summary = " ".join((model.__doc__ or "").split()).removeprefix("Model: ")
-    return f"Model [`{model.__name__}`]({_source_of(model.__module__)}): {summary}\n"
+    link = f"[`{model.__name__}`]({_source_of(model.__module__)})"
+    return f"The tests of this page's clauses use a simplified model of the system, the class {link}, which describes this: {summary}\n"
 
 
 def links(citation: re.Match[str]) -> str:
