@@ -11,18 +11,23 @@ PAGE = Path(__file__).parents[2] / "docs/reference/configuration.md"
 INTRODUCTION = """\
 # Configuration
 
-A broker looks for each value in this order: a flag of `trmq serve`, the environment (`TRMQ_<KEY>` and `NAMESRV_ADDR`), the file
-after `-c`, the default. The keys are those of Apache RocketMQ, and trmq [reads its files](differences.md#configuration-files).
+A broker uses the first value that it finds for a setting, in this order: a flag of `trmq serve`, the environment (`TRMQ_<KEY>` and
+`NAMESRV_ADDR`), the file that you give with `-c`, the default. `KEY` is the name of the setting.
+The settings have the same names as in Apache RocketMQ, and trmq [reads Apache's files](differences.md#configuration-files).
 A few limits are [fixed](limits.md).
 
-`--set KEY=VALUE` sets any key. `trmq config check FILE` judges a file as the start does. `trmq config show FILE` prints the effective
-values and their sources. `trmq config keys` prints all keys.
+The flag `--set KEY=VALUE` sets any setting. `trmq config check FILE` validates a file as the server does at its start.
+`trmq config show FILE` prints the effective values and their sources. `trmq config keys` lists all settings.
 
-`trmq config set` and `mqadmin updateBrokerConfig` [change a running group](../tasks/change-settings.md). Each broker saves that in
-`trmq/updated-config.json` in its store. The change overrides flags, environment and file until you change that key in one of them.
-`mqadmin updateNamesrvConfig` changes a running name server, which saves the change in `updated-config.json` in its folder.
+`trmq config set` and `mqadmin updateBrokerConfig` [change the settings of a running broker group](../tasks/change-settings.md).
+Each broker saves such a change in `trmq/updated-config.json` in its data directory.
+The saved value overrides the flags, the environment and the file, until you change the same setting in one of these three.
+`mqadmin updateNamesrvConfig` changes a running name server, which saves the change in `updated-config.json` in its directory.
+
+In the tables, "empty: X" means that X applies if the setting is empty, and "0: X" that X applies if it is 0.
+"ms" means milliseconds.
 """
-ALSO = "A name server also has all keys of a [controller](#controller)."
+ALSO = "A name server also has all settings of a [controller](#controller)."
 
 
 def rows(kind: type) -> dict[str, str]:
@@ -40,7 +45,7 @@ def text() -> str:
         "Controller": [row for row in controller.values() if row not in shared],
         "All servers": shared,
     }
-    head = ["| key | default | meaning |", "| --- | --- | --- |"]
+    head = ["| setting | default | meaning |", "| --- | --- | --- |"]
     return "\n".join([INTRODUCTION, *("\n".join([f"## {title}", "", *head, *lines, ""]) for title, lines in tables.items())])
 
 

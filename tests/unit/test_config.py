@@ -94,7 +94,7 @@ def test_flag_over_environment_over_file_over_default() -> None:
 
 
 def test_a_brokers_key_is_refused_as_a_flag_of_the_name_server() -> None:
-    with pytest.raises(ConfigError, match="brokerName is a key of another kind of server"):
+    with pytest.raises(ConfigError, match="brokerName is a setting of another kind of server"):
         load_namesrv(flags={"brokerName": "a"})
 
 
@@ -148,7 +148,7 @@ def test_a_mistake_is_named_with_its_remedy(text: str, named: list[str]) -> None
 
 
 def test_a_mistyped_environment_variable_is_refused_and_a_foreign_one_is_not() -> None:
-    with pytest.raises(ConfigError, match="TRMQ_BROKERNAM: there is no such key; did you mean brokerName"):
+    with pytest.raises(ConfigError, match="TRMQ_BROKERNAM: there is no such setting; did you mean brokerName"):
         load_broker(environment={"TRMQ_BROKERNAM": "x"})
     with pytest.raises(ConfigError, match="environment TRMQ_LISTEN_PORT: listenPort='x'"):
         load_broker(environment={"TRMQ_LISTEN_PORT": "x"})
@@ -314,7 +314,7 @@ def test_an_update_holds_until_the_configuration_says_something_else() -> None:
     "text", [b"{", b'{"fileReservedTime":5}', b'{"longPollingEnable":{"value":"7","instead":"true","from":"default"}}']
 )
 def test_updates_that_cannot_be_read_are_refused_with_their_file(text: bytes) -> None:
-    with pytest.raises(ConfigError, match=r"trmq/updated-config\.json in the store"):
+    with pytest.raises(ConfigError, match=r"trmq/updated-config\.json in the data directory"):
         updated(load_broker(environment={}), read_updates(text))
 
 

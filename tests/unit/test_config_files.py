@@ -31,8 +31,8 @@ def test_a_line_that_was_meant_as_a_comment_is_skipped(line):
 def test_a_key_in_an_xml_comment_counts_as_for_apache_and_gets_a_warning():
     loaded = load_namesrv("<!-- old\nlistenPort=1\n-->\n")
     assert loaded.config.listen_port == 1
-    assert "line 2: listenPort='1' counts as it stands, because <!-- begins no comment" in loaded.warnings[0]
-    with pytest.raises(ConfigError, match="line 2: nonsense is not a key"):
+    assert "line 2: listenPort='1' is used exactly as written, because <!-- does not begin a comment" in loaded.warnings[0]
+    with pytest.raises(ConfigError, match="line 2: nonsense is not a setting"):
         load_namesrv("<!-- a -->\nnonsense=1\n<!-- b -->")
 
 
@@ -60,7 +60,7 @@ def test_a_refusal_names_the_cause(line, cause):
 def test_a_path_that_counts_as_it_stands_gets_a_warning(value, cause):
     (warning,) = load_broker(f"storePathRootDir={value}").warnings
     assert warning.startswith("broker.conf line 1: storePathRootDir=")
-    assert f"counts as it stands; {cause}" in warning
+    assert f"is used exactly as written; {cause}" in warning
 
 
 def test_a_password_may_look_like_a_mistake():

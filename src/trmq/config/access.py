@@ -15,7 +15,7 @@ from .server import ServerConfig
 FIRST_USER = ("username", "password")
 """The members of the JSON object in initAuthenticationUser."""
 CLUSTER_AUTHENTICATION = (
-    "name servers and controllers take a change only from innerClientAuthenticationCredentials and initAuthenticationUser"
+    "name servers and controllers accept changes only from the users in innerClientAuthenticationCredentials and initAuthenticationUser"
 )
 OF_NAME_SERVER = (
     "cluster_authentication_enabled",
@@ -40,27 +40,44 @@ def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tu
 class AccessConfig(ServerConfig):
     authentication_enabled: bool = f.flag(False, "each request must be signed by a user")
     authorization_enabled: bool = f.flag(False, "a user may do only what its policies allow")
-    cluster_authentication_enabled: bool = f.flag(False, f"{CLUSTER_AUTHENTICATION}; here for the name server in `trmq serve`")
-    console_login_required: bool = f.flag(False, "each console of this cluster shows its pages only after a login")
-    init_authentication_user: str = f.credentials(FIRST_USER, 'a Super user for operators: {"username":"...","password":"..."}')
-    inner_client_authentication_credentials: str = f.credentials(
-        INNER_USER, 'a Super user for brokers, whose secret also seals stored passwords: {"accessKey":"...","secretKey":"..."}'
+    cluster_authentication_enabled: bool = f.flag(
+        False, f"{CLUSTER_AUTHENTICATION}; in a broker's file, this applies to the name server that `trmq serve` runs"
     )
-    former_inner_client_authentication_credentials: str = f.credentials(INNER_USER, "after a change of that secret: its former value")
+    console_login_required: bool = f.flag(False, "each console of this cluster shows its pages only after a login")
+    init_authentication_user: str = f.credentials(
+        FIRST_USER, 'the operators\' Super user, who may do everything: {"username":"...","password":"..."}'
+    )
+    inner_client_authentication_credentials: str = f.credentials(
+        INNER_USER,
+        "the Super user with which brokers sign their requests; its secret also encrypts the stored passwords: "
+        '{"accessKey":"...","secretKey":"..."}',
+    )
+    former_inner_client_authentication_credentials: str = f.credentials(
+        INNER_USER, "the former value of innerClientAuthenticationCredentials, after you have changed that setting"
+    )
     second_inner_client_authentication_credentials: str = f.credentials(
-        INNER_USER, "during a rolling change of that secret: the other value, which is accepted too"
+        INNER_USER,
+        "a second value of innerClientAuthenticationCredentials that is accepted too, while you change that setting one server at a time",
     )
     second_init_authentication_user: str = f.credentials(
-        FIRST_USER, "during a change of initAuthenticationUser: the other value, which is accepted too"
+        FIRST_USER, "a second value of initAuthenticationUser that is accepted too, while you change that setting"
     )
-    await_users_of: str = f.text("", "a broker group; while this one is new and lacks a user of that, it stays out of the routes")
-    authentication_whitelist: str = f.codes("request codes that need no signature, separated by ','")
-    authorization_whitelist: str = f.codes("request codes that need no policy, separated by ','")
-    signature_nonce_required: bool = f.flag(False, "refuse signatures that can be replayed, which are those of all but trmq's clients")
-    bind_replies_to_user: bool = f.flag(False, "mark each request, so that only its user gets the reply; all brokers must know this key")
-    admin_listen_port: int = f.whole(0, "the only port that serves admin commands; 0: all ports do", 0, 65535)
-    admin_bind_address: str = f.text("", "address of that port; empty: bindAddress")
-    admin_requests: str = f.codes("request codes that only adminListenPort serves; empty: all changes, and all about users")
+    await_users_of: str = f.text(
+        "", "name of another broker group; a new broker group stays out of the routes while it lacks a user of that other group"
+    )
+    authentication_whitelist: str = f.codes("request codes that are accepted without authentication, separated by ','")
+    authorization_whitelist: str = f.codes("request codes that are accepted without a check of permissions, separated by ','")
+    signature_nonce_required: bool = f.flag(
+        False, "refuse signatures that can be replayed; only trmq's clients send signatures that cannot be replayed"
+    )
+    bind_replies_to_user: bool = f.flag(
+        False, "in request-reply, deliver a reply only to the user who sent the request; all brokers must support this setting"
+    )
+    admin_listen_port: int = f.whole(0, "the only port that serves admin commands; 0: all ports serve them", 0, 65535)
+    admin_bind_address: str = f.text("", "address on which adminListenPort listens; empty: bindAddress")
+    admin_requests: str = f.codes(
+        "request codes that only adminListenPort serves; empty: all requests that change something, and all requests about users"
+    )
 
     @property
     def name_server_values(self) -> dict[str, Any]:

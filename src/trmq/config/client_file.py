@@ -40,10 +40,12 @@ def file_in_variable(environment: Mapping[str, str]) -> Path | None:
         logger.warning("%s is ignored: %s", VARIABLE, error)
         return None
     if not any(entry.key == "machines" for entry in entries):
-        logger.warning("%s is ignored, because %s has no key machines: name such a file with -c or config=", VARIABLE, path)
+        logger.warning(
+            "%s is ignored, because %s lacks the setting machines: to use such a file, pass it with -c or config=", VARIABLE, path
+        )
         return None
     if environment.get("NAMESRV_ADDR"):
-        raise ConfigError(f"both {VARIABLE} and NAMESRV_ADDR name a cluster: unset one of them")
+        raise ConfigError(f"both {VARIABLE} and NAMESRV_ADDR specify a cluster: unset one of them")
     return path
 
 
@@ -55,5 +57,5 @@ def load_client(file: str | Path, environment: Mapping[str, str]) -> Loaded[Brok
     path = with_home(file)
     loaded = load_broker(read_properties(path), str(path), environment=tls_variables(environment))
     if not loaded.config.namesrv_addr:
-        raise ConfigError(f"{path} names no cluster: add a line such as machines=mq1;mq2;mq3, or namesrvAddr")
+        raise ConfigError(f"{path} specifies no cluster: add a line such as machines=mq1;mq2;mq3, or namesrvAddr")
     return loaded

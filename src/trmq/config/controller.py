@@ -14,27 +14,40 @@ from .server import ServerConfig, buffer_bytes
 
 @attrs.frozen(kw_only=True)
 class ControllerConfig(ServerConfig):
-    controller_group: str = f.text("controller", "name of the controllers' group: the same for all", key="controllerDLegerGroup")
+    controller_group: str = f.text(
+        "controller", "name of the controllers' group: the same on all controller nodes", key="controllerDLegerGroup"
+    )
     controller_peers: str = f.text(
-        "n0-127.0.0.1:9878", "all controllers as id-host:port, separated by ';': the same for all", key="controllerDLegerPeers"
+        "n0-127.0.0.1:9878",
+        "all controllers as id-host:port, separated by ';'; the same on all controller nodes",
+        key="controllerDLegerPeers",
     )
     controller_self_id: str = f.text("n0", "this controller's id in controllerDLegerPeers", key="controllerDLegerSelfId")
-    controller_bind_address: str = f.text("", "address that the controller listens on; empty: its own in controllerDLegerPeers")
-    controller_store_path: str = f.path("", "folder of the controller's log; empty: ~/.trmq/controller, or the name server's folder")
-    controller_election_timeout_ms: int = f.whole(1000, "ms of silence after which the controllers replace their leader", 100, 60_000)
+    controller_bind_address: str = f.text("", "address that the controller listens on; empty: its own address in controllerDLegerPeers")
+    controller_store_path: str = f.path("", "directory of the controller's log; empty: ~/.trmq/controller, or the name server's directory")
+    controller_election_timeout_ms: int = f.whole(
+        1000, "ms without a sign of their leader after which the controller nodes elect a new one", 100, 60_000
+    )
     enable_elect_unclean_master: bool = f.flag(
-        False, "elect a broker outside the SyncStateSet if none in it is alive; it may lack messages"
+        False, "elect a broker outside the SyncStateSet if no broker in the set is alive; the elected broker may lack messages"
     )
     notify_broker_role_changed: bool = f.flag(True, "tell the brokers about a new master at once; else they learn it when they next ask")
     cluster_authentication_enabled: bool = f.flag(False, CLUSTER_AUTHENTICATION)
-    controller_authentication_enabled: bool = f.flag(False, "the same only for a controller, and without initAuthenticationUser")
-    inner_client_authentication_credentials: str = f.credentials(f.INNER_USER, "the user of all servers, as in the brokers' files")
-    second_inner_client_authentication_credentials: str = f.credentials(
-        f.INNER_USER, "during a rolling change of that secret: the other value, which is accepted too"
+    controller_authentication_enabled: bool = f.flag(
+        False, "like clusterAuthenticationEnabled, but only for a controller, and initAuthenticationUser is not accepted"
     )
-    init_authentication_user: str = f.credentials(FIRST_USER, "the operator, as in the brokers' files; for clusterAuthenticationEnabled")
+    inner_client_authentication_credentials: str = f.credentials(
+        f.INNER_USER, "the user with which all servers sign their requests; the same value as in the brokers' files"
+    )
+    second_inner_client_authentication_credentials: str = f.credentials(
+        f.INNER_USER,
+        "a second value of innerClientAuthenticationCredentials that is accepted too, while you change that setting one server at a time",
+    )
+    init_authentication_user: str = f.credentials(
+        FIRST_USER, "the operators' user, with the same value as in the brokers' files; used by clusterAuthenticationEnabled"
+    )
     second_init_authentication_user: str = f.credentials(
-        FIRST_USER, "during a change of initAuthenticationUser: the other value, which is accepted too"
+        FIRST_USER, "a second value of initAuthenticationUser that is accepted too, while you change that setting"
     )
     signature_nonce_required: bool = f.flag(False, "with clusterAuthenticationEnabled: refuse signatures that can be replayed")
     buffer_bytes_max: int = buffer_bytes(256 << 20)
@@ -57,4 +70,4 @@ class ControllerConfig(ServerConfig):
         """Raise `ConfigError` if the servers' user is not set. `key` is a switch that is on, and would lock the brokers out without that
         user."""
         if self.inner_credentials is None:
-            raise ConfigError(f"{key}=true needs innerClientAuthenticationCredentials: give it the brokers' value")
+            raise ConfigError(f"{key}=true needs innerClientAuthenticationCredentials: set it to the same value as on the brokers")

@@ -28,7 +28,7 @@ class UnsupportedKey(NamedTuple):
 def _own_class(name: str) -> UnsupportedKey:
     """The rule for a key that names a Java class of access control. Only Apache's own class `name` is accepted, or an empty value."""
     return UnsupportedKey(
-        ("", f"org.apache.rocketmq.auth.{name}".lower()), "plug-ins for access control are Java classes: leave the key out"
+        ("", f"org.apache.rocketmq.auth.{name}".lower()), "plug-ins for access control are Java classes: remove this setting"
     )
 
 
@@ -42,7 +42,7 @@ UNSUPPORTED: dict[str, UnsupportedKey] = {
     "isInBrokerContainer": UnsupportedKey(("false",), "run one process per broker instead of a container"),
     "inBrokerContainer": UnsupportedKey(("false",), "run one process per broker instead of a container"),
     "aclEnable": UnsupportedKey(
-        ("false",), "ACL 1.0 is gone, and the broker would be open: set authenticationEnabled and authorizationEnabled"
+        ("false",), "trmq has no ACL 1.0, so the broker would accept every client: set authenticationEnabled and authorizationEnabled"
     ),
     "migrateAuthFromV1Enabled": UnsupportedKey(("false",), "plain_acl.yml is not read: turn it into users with `trmq user convert`"),
     "authenticationProvider": _own_class("authentication.provider.DefaultAuthenticationProvider"),
@@ -50,20 +50,20 @@ UNSUPPORTED: dict[str, UnsupportedKey] = {
     "authorizationProvider": _own_class("authorization.provider.DefaultAuthorizationProvider"),
     "authorizationMetadataProvider": _own_class("authorization.provider.LocalAuthorizationMetadataProvider"),
     "tls.test.mode.enable": UnsupportedKey(
-        ("false",), "trmq makes no certificate itself; set it to false, and set tls.server.certPath", warns=True
+        ("false",), "trmq does not generate a test certificate; set it to false, and set tls.server.certPath", warns=True
     ),
     "socksProxyConfig": UnsupportedKey(("", "{}"), "connections are made directly"),
-    "storeType": UnsupportedKey(("default",), "the store has one format, Apache's default one, without RocksDB"),
-    "configManagerVersion": UnsupportedKey(("v1",), "the store has one format, Apache's default one, without RocksDB"),
-    "useSingleRocksDBForAllConfigs": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "rocksdbCQDoubleWriteEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "timerRocksDBEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "timerStopEnqueue": UnsupportedKey(("false",), "timers are always delivered"),
-    "timerStopDequeue": UnsupportedKey(("false",), "timers are always delivered"),
-    "transRocksDBEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
-    "indexRocksDBEnable": UnsupportedKey(("false",), "the store has one format, Apache's default one, without RocksDB"),
+    "storeType": UnsupportedKey(("default",), "trmq supports only Apache's default storage format, without RocksDB"),
+    "configManagerVersion": UnsupportedKey(("v1",), "trmq supports only Apache's default storage format, without RocksDB"),
+    "useSingleRocksDBForAllConfigs": UnsupportedKey(("false",), "trmq supports only Apache's default storage format, without RocksDB"),
+    "rocksdbCQDoubleWriteEnable": UnsupportedKey(("false",), "trmq supports only Apache's default storage format, without RocksDB"),
+    "timerRocksDBEnable": UnsupportedKey(("false",), "trmq supports only Apache's default storage format, without RocksDB"),
+    "timerStopEnqueue": UnsupportedKey(("false",), "scheduled messages are always delivered"),
+    "timerStopDequeue": UnsupportedKey(("false",), "scheduled messages are always delivered"),
+    "transRocksDBEnable": UnsupportedKey(("false",), "trmq supports only Apache's default storage format, without RocksDB"),
+    "indexRocksDBEnable": UnsupportedKey(("false",), "trmq supports only Apache's default storage format, without RocksDB"),
     "transientStorePoolEnable": UnsupportedKey(("false",), "a crash of the process would lose acknowledged messages"),
-    "readOnlyCommitLogStorePaths": UnsupportedKey(("", "null"), "the commit log is kept in one folder"),
+    "readOnlyCommitLogStorePaths": UnsupportedKey(("", "null"), "the commit log is kept in one directory"),
     "messageStorePlugIn": UnsupportedKey(("",), "store plug-ins are Java classes"),
     "enableConsumeQueueExt": UnsupportedKey(("false",), "extended consume-queue units are not written"),
     "enableLmqQuota": UnsupportedKey(("false",), "the number of lite topics has no limit"),
@@ -83,7 +83,7 @@ UNSUPPORTED: dict[str, UnsupportedKey] = {
     "useServerSideResetOffset": UnsupportedKey(("true",), "offsets are reset in the broker"),
     "fetchNameSrvAddrByDnsLookup": UnsupportedKey(("false",), "list the name servers in namesrvAddr"),
     "fetchNamesrvAddrByAddressServer": UnsupportedKey(("false",), "list the name servers in namesrvAddr"),
-    "clusterTest": UnsupportedKey(("false",), "the name server answers from its own tables only"),
+    "clusterTest": UnsupportedKey(("false",), "the name server answers from its own metadata only"),
 }
 TUNING = frozenset({"transientStorePoolEnable", "enableConsumeQueueExt", "enableBatchPush"})
 """The keys of `UNSUPPORTED` that only make Apache's broker faster. Under Apache's start scripts, they are ignored with any value."""

@@ -132,7 +132,7 @@ def load_leniently(
             ignored.append(ascii(setting.key)[1:-1] + (f" (did you mean {near[0]}?)" if near else ""))
     loaded: Loaded[Running] = _from_all(kind, kept, "")
     _check_broker(loaded)
-    warnings: list[str] = [f"these keys are unknown and have no effect, as in Apache RocketMQ: {', '.join(ignored)}"] if ignored else []
+    warnings: list[str] = [f"these settings are unknown and have no effect, as in Apache RocketMQ: {', '.join(ignored)}"] if ignored else []
     return attrs.evolve(loaded, warnings=(*warnings, *loaded.warnings))
 
 
@@ -252,7 +252,9 @@ def _from_settings(kind: type[C], settings: list[Setting]) -> Loaded[C]:
                     warnings += _check_unsupported(setting)
                 unneeded[setting.key] = None
             elif key in _ANY_SERVER:
-                raise ConfigError(f"{setting.origin}: {setting.key} is a key of another kind of server: give it to that one")
+                raise ConfigError(
+                    f"{setting.origin}: {setting.key} is a setting of another kind of server: move it to that server's configuration"
+                )
             elif not setting.commented:
                 raise ConfigError(f"{setting.origin}: {unknown(kind, setting.key)}")
         except ConfigError as error:
@@ -286,9 +288,9 @@ def _check_unsupported(setting: Setting) -> list[str]:
 
 def _warnings(attribute: attrs.Attribute[Any], setting: Setting) -> Iterator[str]:
     """Yield a warning if a valid setting probably does not mean what its author thinks (see `pitfalls.py`)."""
-    counts = f"{setting.origin}: {setting.key}={shown(attribute, setting.value)!r} counts as it stands"
+    counts = f"{setting.origin}: {setting.key}={shown(attribute, setting.value)!r} is used exactly as written"
     if setting.commented:
-        yield f"{counts}, because <!-- begins no comment here: use #"
+        yield f"{counts}, because <!-- does not begin a comment in this file: use #"
     elif setting.in_file and not attribute.metadata["secret"] and (cause := pitfalls.in_value(setting.value)):
         yield f"{counts}; {cause}"
 
@@ -331,7 +333,7 @@ def _from_environment(kind: type[C], environment: Mapping[str, str], prefix: str
         if key is not None:
             yield Setting(key, environment[name], f"environment {name}")
         elif near := difflib.get_close_matches(plain, [one for one in folded if folded[one] in attributes(kind)], 1, 0.85):
-            raise ConfigError(f"environment {name}: there is no such key; did you mean {folded[near[0]]}?")
+            raise ConfigError(f"environment {name}: there is no such setting; did you mean {folded[near[0]]}?")
 
 
 def _from_flags(kind: type[C], flags: Mapping[str, object]) -> Iterator[Setting]:
@@ -370,7 +372,7 @@ def unknown(kind: Kind, key: str) -> str:
     folded = _folded(kind)
     near = difflib.get_close_matches(key.lower(), folded, 1, 0.6)
     hint = f"; did you mean {folded[near[0]]}?" if near else ""
-    return f"{key} is not a key of trmq or of Apache RocketMQ 5.5{hint}"
+    return f"{key} is not a setting of trmq or of Apache RocketMQ 5.5{hint}"
 
 
 PROTECTING = ("useTLS", "clusterAuthenticationEnabled", "controllerAuthenticationEnabled", "innerClientAuthenticationCredentials")
@@ -387,7 +389,7 @@ def changed(config: Running, text: str, origin: str) -> tuple[Running, dict[str,
     """
     kind = type(config)
     if len(text) > CHANGE_CHARS_MAX:
-        raise ConfigError(f"a change of the configuration may have {CHANGE_CHARS_MAX} characters, this one has {len(text)}")
+        raise ConfigError(f"a change of the configuration may have at most {CHANGE_CHARS_MAX} characters, this one has {len(text)}")
     barred = {part.strip() for part in config.config_black_list.split(";")} | {"configBlackList", "rocketmqHome"}
     values: dict[str, Any] = {}
     done: dict[str, str] = {}

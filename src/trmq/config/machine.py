@@ -29,19 +29,33 @@ DERIVED = "derived from machines"
 
 @attrs.frozen(kw_only=True)
 class MachineConfig(ProxyConfig):
-    machines: str = f.hosts("the cluster's machines, in the same order in all files; the defaults of all addresses follow from it")
-    machine_name: str = f.text("", "this machine's entry in `machines`; `trmq serve` then runs all its servers")
+    machines: str = f.hosts(
+        "the cluster's machines, in the same order in all files; the defaults of all addresses are derived from this list"
+    )
+    machine_name: str = f.text("", "this machine's entry in `machines`; `trmq serve` then runs all servers of this machine")
     standby_machines: str = f.hosts("the machines of a standby site, which copy the log and have no vote")
-    voter_ids: str = f.text("", "the ids of `machines` and then of standbyMachines, such as n0;n2;n3; empty: n0, n1 and so on")
-    broker_groups: int = f.whole(0, "broker groups that `trmq serve` runs, as with --groups; 0: one, in its own process", 0, GROUPS_MAX)
+    voter_ids: str = f.text(
+        "", "the voter ids of the entries of `machines` and then of standbyMachines, such as n0;n2;n3; empty: n0, n1 and so on"
+    )
+    broker_groups: int = f.whole(
+        0,
+        "number of broker groups that `trmq serve` runs, as with --groups; 0: one group, inside the process of `trmq serve`",
+        0,
+        GROUPS_MAX,
+    )
     machine_namesrv_port: int = f.whole(NAMESRV_PORT, "port of the name server on each of the `machines`", 1, 65535)
     machine_console_port: int = f.whole(CONSOLE_PORT, "port of a machine's console, on loopback; -1: none", -1, 65535)
     init_application_user: str = f.credentials(
         FIRST_USER, 'a Normal user who may send and consume, which a machine creates once: {"username":"...","password":"..."}'
     )
-    init_application_groups: int = f.whole(0, "the first so many broker groups create that user; each then sets this to 0", 0, GROUPS_MAX)
+    init_application_groups: int = f.whole(
+        0,
+        "number of broker groups, counted from the first, that create initApplicationUser; each of them then sets this to 0 for itself",
+        0,
+        GROUPS_MAX,
+    )
     access_key: str = f.text("", "the user of commands and Python clients that read this file; empty: initAuthenticationUser")
-    secret_key: str = f.password("that user's password", key="secretKey")
+    secret_key: str = f.password("the password of the user in accessKey", key="secretKey")
 
     @property
     def machine_hosts(self) -> tuple[str, ...]:
@@ -95,9 +109,9 @@ class MachineConfig(ProxyConfig):
         if self.machine_name and not self.machines:
             return "machineName needs the list of all machines: add a line such as machines=mq1;mq2;mq3"
         if self.machine_name and self.own_host not in self.all_hosts:
-            return f"machineName={self.machine_name!r} is not in machines={self.machines}: give one of these"
+            return f"machineName={self.machine_name!r} is not in machines={self.machines}: give one of these machines"
         if self.standby_machines and not (self.machines and set(self.machine_hosts).isdisjoint(self.standby_hosts)):
-            return "standbyMachines needs the key machines, and no machine may be in both: name each machine once"
+            return "standbyMachines needs the setting machines, and no machine may be in both lists: list each machine once"
         ids = self._listed_ids
         if not (len(ids) == len(set(ids)) == len(self.all_hosts) and all(re.fullmatch("n(0|[1-9][0-9]?)", one) for one in ids)):
             return f"voterIds={self.voter_ids} does not fit the {len(self.all_hosts)} machines: give each an id of its own, such as n0"
@@ -106,9 +120,9 @@ class MachineConfig(ProxyConfig):
         if (user := self.application_user) is None:
             return None
         if not (self.is_machine and self.authentication_enabled):
-            return "initApplicationUser needs machineName and authenticationEnabled=true: set these, or remove it"
+            return "initApplicationUser needs machineName and authenticationEnabled=true: set these, or remove initApplicationUser"
         if user.access_key in {one.access_key for one in (self.first_user, self.inner_credentials) if one is not None}:
-            return f"initApplicationUser names the Super user {user.access_key}: give it a name of its own"
+            return f"initApplicationUser has the name of the Super user {user.access_key}: give the application's user a name of its own"
         return None
 
 

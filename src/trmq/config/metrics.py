@@ -13,17 +13,23 @@ EXPORTERS = ("DISABLE", "OTLP_GRPC", "PROM", "LOG")
 
 @attrs.frozen(kw_only=True)
 class MetricsConfig(TlsConfig):
-    metrics_port: int = f.whole(-1, "port of /metrics and the probes, with any metricsExporterType; 0 takes a free one", -1, 65535)
-    metrics_exporter_type: str = f.text("DISABLE", "PROM serves metrics at the next key's port; OTLP_GRPC sends them")
-    metrics_prom_exporter_port: int = f.whole(5557, "port for PROM", 0, 65535)
-    metrics_prom_exporter_host: str = f.text("", "address of the metrics port; empty: the server's")
+    metrics_port: int = f.whole(-1, "port of /metrics and the probes, with any metricsExporterType; 0 picks a free port", -1, 65535)
+    metrics_exporter_type: str = f.text(
+        "DISABLE", "PROM serves metrics at metricsPromExporterPort; OTLP_GRPC sends them to metricsGrpcExporterTarget"
+    )
+    metrics_prom_exporter_port: int = f.whole(5557, "port of /metrics if metricsExporterType is PROM", 0, 65535)
+    metrics_prom_exporter_host: str = f.text("", "address of the metrics port; empty: the server's address")
     metrics_label: str = f.text("", "labels of all metrics, as name:value,name:value")
-    metrics_label_extra: str = f.text("", "further labels in that form; the Helm chart sets this key, and leaves metricsLabel to you")
+    metrics_label_extra: str = f.text(
+        "", "more labels in the form of metricsLabel; the Helm chart uses this setting, so that metricsLabel stays free for you"
+    )
     metrics_otel_cardinality_limit: int = f.whole(50_000, "maximum label sets of one metric")
     metrics_grpc_exporter_target: str = f.text("", "the OTLP collector: host:port with TLS, or http://host:port")
-    metrics_grpc_exporter_header: str = f.password("headers for it, as name:value,name:value", key="metricsGrpcExporterHeader")
-    metric_grpc_exporter_interval_in_mills: int = f.whole(60_000, "ms between two exports", 1, f.LONG_MAX)
-    metric_grpc_exporter_time_out_in_mills: int = f.whole(3000, "ms that a request to it may take", 1, f.LONG_MAX)
+    metrics_grpc_exporter_header: str = f.password(
+        "headers of the requests to the OTLP collector, as name:value,name:value", key="metricsGrpcExporterHeader"
+    )
+    metric_grpc_exporter_interval_in_mills: int = f.whole(60_000, "ms between two exports to the OTLP collector", 1, f.LONG_MAX)
+    metric_grpc_exporter_time_out_in_mills: int = f.whole(3000, "timeout in ms of a request to the OTLP collector", 1, f.LONG_MAX)
 
     @property
     def exporter(self) -> str:

@@ -11,22 +11,32 @@ from .controller import ControllerConfig
 @attrs.frozen(kw_only=True)
 class NamesrvConfig(ControllerConfig):
     bind_address: str = f.text("127.0.0.1", "address to listen on")
-    listen_port: int = f.whole(9876, "port for clients and brokers; 0 takes a free one", 0, 65535)
-    kv_config_path: str = f.path("", "file of the KV configuration; empty: kvConfig.json in the name server's folder")
-    config_store_path: str = f.path("", "file for changes by admin commands; empty: updated-config.json in the folder")
+    listen_port: int = f.whole(9876, "port for clients and brokers; 0 picks a free port", 0, 65535)
+    kv_config_path: str = f.path("", "file of the KV configuration; empty: kvConfig.json in the name server's directory")
+    config_store_path: str = f.path(
+        "", "file that saves the changes by admin commands; empty: updated-config.json in the name server's directory"
+    )
     order_message_enable: bool = f.flag(False, "put orderTopicConf into route answers")
     return_order_topic_config_to_broker: bool = f.flag(True, "tell brokers which topics are ordered")
-    support_acting_master: bool = f.flag(False, "show the lowest slave as the master if a group has none")
-    balancer_addresses: str = f.group_endpoints("routes name these balancers in place of a group's brokers: a=host:port;b=host:port")
-    notify_min_broker_id_changed: bool = f.flag(False, "tell a group when its lowest broker id changes")
-    enable_all_topic_list: bool = f.flag(True, "answer the list of all topics")
-    enable_topic_list: bool = f.flag(True, "answer the other topic lists")
+    support_acting_master: bool = f.flag(False, "if a broker group has no master, show the slave with the lowest id as its master")
+    balancer_addresses: str = f.group_endpoints(
+        "routes contain these load balancers in place of the brokers of a broker group: a=host:port;b=host:port"
+    )
+    notify_min_broker_id_changed: bool = f.flag(
+        False, "notify the brokers of a broker group when the lowest broker id in the group changes"
+    )
+    enable_all_topic_list: bool = f.flag(True, "answer requests for the list of all topics")
+    enable_topic_list: bool = f.flag(True, "answer requests for other topic lists, such as the topics of one cluster")
     need_wait_for_service: bool = f.flag(False, "answer 'not ready' instead of 'no route' for a while after the start")
     wait_seconds_for_service: int = f.whole(45, "seconds for which needWaitForService applies")
-    delete_topic_with_broker_registration: bool = f.flag(False, "drop topics that a broker no longer lists (one with fewer than 10,000)")
-    config_black_list: str = f.text("configBlackList;configStorePath;kvConfigPath", "keys no admin command may change, separated by ';'")
+    delete_topic_with_broker_registration: bool = f.flag(
+        False, "delete the routes of topics that a broker no longer registers (only for a broker with fewer than 10,000 topics)"
+    )
+    config_black_list: str = f.text(
+        "configBlackList;configStorePath;kvConfigPath", "settings that no admin command may change, separated by ';'"
+    )
     broker_timeout_ms: int = f.whole(120_000, "heartbeat timeout in ms for brokers that do not send their own", 1, f.LONG_MAX)
-    enable_controller_in_namesrv: bool = f.flag(False, "run a controller in this process, with the keys of a controller")
+    enable_controller_in_namesrv: bool = f.flag(False, "run a controller in this process, with the settings of a controller")
 
     @property
     def balancers(self) -> dict[str, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 _IN_VALUES = {
-    r"\s(#|//)": "a comment needs a line of its own, so it is a part of the value: move it",
+    r"\s(#|//)": "a comment needs a line of its own, so this comment is a part of the value: move the comment",
     r"\A[\"'“‘].*[\"'”’]\Z": "the quotes are a part of the value: remove them",
     r"\$(\{|[A-Za-z_])": "variables are not expanded: write the value itself",
     r"[：；＝，]": "it has full-width punctuation: type it as ASCII",
@@ -25,7 +25,7 @@ def in_key(key: str) -> str | None:
     """The likely mistake in an unknown key, with its remedy. None if the key has only printable ASCII characters."""
     if key.isascii() and key.isprintable():
         return None
-    return f"{key!a} has an invisible or full-width character, so it is not a key: type the line again in ASCII"
+    return f"{key!a} has an invisible or full-width character, so it is not the name of a setting: type the line again in ASCII"
 
 
 def is_comment(key: str, value: str) -> bool:

@@ -19,30 +19,43 @@ SEND_TIMEOUT_MS_MAX = round(1000 * client_times.SEND_TIMEOUT_MAX_S)
 @attrs.frozen(kw_only=True)
 class ProxyConfig(AccessConfig):
     # --- where a proxy runs
-    proxy_beside_application: bool = f.flag(False, "it serves only loopback, adds TLS for its clients, and has no secret of brokers")
-    proxy_on_each_machine: bool = f.flag(False, "routes name the proxy on each broker's machine; clients list all these proxies")
+    proxy_beside_application: bool = f.flag(
+        False, "run as a sidecar proxy: it listens only on loopback, adds TLS for its clients, and must not have the brokers' secret"
+    )
+    proxy_on_each_machine: bool = f.flag(
+        False, "a proxy runs on each broker's machine, and routes contain these proxies; clients list all of them as their name servers"
+    )
     # --- gRPC
-    grpc_server_port: int = f.whole(-1, "port for gRPC clients; 0 takes a free one; -1: none, or 8081 for `trmq proxy`", -1, 65535)
+    grpc_server_port: int = f.whole(-1, "port for gRPC clients; 0 picks a free port; -1: none, or 8081 for `trmq proxy`", -1, 65535)
     grpc_auto_create_topic: bool = f.flag(False, "with autoCreateTopicEnable, each topic that a gRPC client names is created")
-    max_delay_time_mills: int = f.whole(86_400_000, "longest delay over gRPC, 0 for any; timerMaxDelaySec applies too", 0, f.LONG_MAX)
-    min_invisible_time_mills_for_recv: int = f.whole(10_000, "shortest invisible time in a gRPC client's receive", 1)
+    max_delay_time_mills: int = f.whole(
+        86_400_000, "longest delay in ms of a message that is sent over gRPC, 0 for any; timerMaxDelaySec applies too", 0, f.LONG_MAX
+    )
+    min_invisible_time_mills_for_recv: int = f.whole(10_000, "shortest invisible time in ms in a gRPC client's receive", 1)
     # --- the proxy for remoting clients
-    remoting_listen_port: int = f.whole(-1, "port that remoting clients take for their name server; -1: none", -1, 65535)
-    remoting_access_addr: str = f.text("", "host or host:port at which clients reach that port; empty: its own address")
+    remoting_listen_port: int = f.whole(-1, "port of the proxy that remoting clients use as their name server; -1: none", -1, 65535)
+    remoting_access_addr: str = f.text("", "host or host:port at which clients reach remotingListenPort; empty: the port's own address")
     remoting_shares_port: bool = f.flag(
         False,
-        "that port also serves the first group's master, and without authorizationEnabled gRPC; "
-        "not with a certificate, the PROXY protocol or proxyOnEachMachine",
+        "remotingListenPort also serves the master of the first broker group, and gRPC too if authorizationEnabled is false; no effect "
+        "with a certificate, the PROXY protocol or proxyOnEachMachine",
     )
-    remoting_tls_ends_at_proxy: bool = f.flag(False, "the proxy decrypts TLS, so these connections outlive a master too")
+    remoting_tls_ends_at_proxy: bool = f.flag(
+        False, "the proxy terminates TLS, so that TLS connections of remoting clients survive the failure of a master too"
+    )
     client_send_timeout_ms: int = f.whole(
         SEND_TIMEOUT_MS,
-        "ms of the producers' shortest send timeout, up to 30,000; a send waits nearly so long for a new master",
+        "the shortest send timeout of your producers in ms, up to 30,000; the proxy holds a send for almost this long while it waits for "
+        "a new master",
         SEND_TIMEOUT_MS,
         SEND_TIMEOUT_MS_MAX,
     )
-    send_proxy_protocol: bool = f.flag(False, "tell the brokers each client's address; they need proxyProtocolTrustedAddresses")
-    proxy_protocol_trusted_addresses: str = f.networks("addresses and networks of proxies and balancers that may name a client's address")
+    send_proxy_protocol: bool = f.flag(
+        False, "pass each client's address to the brokers with the PROXY protocol; the brokers need proxyProtocolTrustedAddresses"
+    )
+    proxy_protocol_trusted_addresses: str = f.networks(
+        "addresses and networks of proxies and load balancers that may pass on a client's address with the PROXY protocol"
+    )
 
     def check_place(self, *, is_on_loopback: bool) -> None:
         """Raise `ConfigError` if a proxy's keys do not fit the place where it runs: on each broker's machine, or beside an application.
@@ -50,7 +63,9 @@ class ProxyConfig(AccessConfig):
         `is_on_loopback` says whether the proxy listens only on loopback.
         """
         if self.proxy_on_each_machine and self.remoting_access_addr:
-            raise ConfigError("with proxyOnEachMachine, routes name the brokers' machines: leave out that key, or --advertise")
+            raise ConfigError(
+                "with proxyOnEachMachine, routes contain the brokers' machines: remove either proxyOnEachMachine or --advertise"
+            )
         if not self.proxy_beside_application:
             return
         # Each of these settings serves clients on other machines, which would then act with the application's user and certificate.
@@ -61,10 +76,10 @@ class ProxyConfig(AccessConfig):
             "proxyOnEachMachine": self.proxy_on_each_machine,
         }
         if key := next((key for key, is_given in for_others.items() if is_given), None):
-            problem = "a proxy beside an application (proxyBesideApplication) lends its TLS and its user only on loopback"
-            raise ConfigError(f"{problem}: leave out {key}, and run such a proxy on each application's machine")
+            problem = "a sidecar proxy (proxyBesideApplication) lets its clients use its TLS and its user, so it must serve only loopback"
+            raise ConfigError(f"{problem}: leave out {key}, and run a sidecar proxy on each application's machine")
         if self.inner_credentials is not None:
-            problem = "a proxy beside an application (proxyBesideApplication) must not have the brokers' secret"
+            problem = "a sidecar proxy (proxyBesideApplication) must not have the brokers' secret"
             raise ConfigError(f"{problem}: remove innerClientAuthenticationCredentials, and set the application's accessKey and secretKey")
 
     @property

@@ -18,16 +18,25 @@ MODES = ("disabled", "permissive", "enforcing")
 
 @attrs.frozen(kw_only=True)
 class TlsConfig:
-    tls_config_file: str = f.text("", "file with more `tls.` keys, such as Apache's tls.properties", key="tls.config.file")
-    tls_mode: str = f.choice("permissive", MODES, "enforcing: only TLS; permissive: TLS too, with a certificate", key="tls.server.mode")
+    tls_config_file: str = f.text("", "file with more `tls.` settings, such as Apache's tls.properties", key="tls.config.file")
+    tls_mode: str = f.choice(
+        "permissive",
+        MODES,
+        "enforcing: only TLS; permissive: both plain connections and, if a certificate is set, TLS",
+        key="tls.server.mode",
+    )
     tls_cert_path: str = f.text("", "PEM file with the server's certificate, and then its chain", key="tls.server.certPath")
-    tls_key_path: str = f.text("", "PEM file with the server's private key; empty: it is in certPath", key="tls.server.keyPath")
+    tls_key_path: str = f.text(
+        "", "PEM file with the server's private key; empty: the private key is in certPath", key="tls.server.keyPath"
+    )
     tls_key_password: str = f.password("password of the server's private key", key="tls.server.keyPassword")
     tls_client_auth: str = f.choice(
         "none", ("none", "optional", "require"), "whether a TLS client must show a certificate", key="tls.server.need.client.auth"
     )
     tls_auth_client: bool = f.flag(False, "not needed: trmq verifies each client certificate", key="tls.server.authClient")
-    tls_trust_path: str = f.text("", "PEM file with the authorities that sign client certificates", key="tls.server.trustCertPath")
+    tls_trust_path: str = f.text(
+        "", "PEM file with the certificate authorities that sign client certificates", key="tls.server.trustCertPath"
+    )
     tls_enable: bool = f.flag(
         attrs.Factory(lambda self: self.tls_mode == "enforcing", takes_self=True),
         "use TLS for connections to other servers; default: true if tls.server.mode is enforcing",
@@ -35,13 +44,19 @@ class TlsConfig:
     )
     use_tls: bool = f.flag(False, "true has the effect of tls.enable=true", key="useTLS")
     tls_client_trust_path: str = f.text(
-        "", "PEM file with the authorities that sign the other servers' certificates; empty: the system's", key="tls.client.trustCertPath"
+        "",
+        "PEM file with the certificate authorities that sign the other servers' certificates; empty: the system's",
+        key="tls.client.trustCertPath",
     )
     tls_auth_server: bool = f.flag(True, "verify the certificates of other servers (Apache's default: false)", key="tls.client.authServer")
-    tls_check_hostname: bool = f.flag(True, "another server's certificate must name its address", key="tls.client.checkHostname")
+    tls_check_hostname: bool = f.flag(
+        True, "another server's certificate must contain the address by which that server is reached", key="tls.client.checkHostname"
+    )
     tls_client_cert_path: str = f.text("", "PEM file with the certificate to show to other servers", key="tls.client.certPath")
-    tls_client_key_path: str = f.text("", "PEM file with its private key; empty: it is in certPath", key="tls.client.keyPath")
-    tls_client_key_password: str = f.password("password of that key", key="tls.client.keyPassword")
+    tls_client_key_path: str = f.text(
+        "", "PEM file with the private key of tls.client.certPath; empty: the private key is in certPath", key="tls.client.keyPath"
+    )
+    tls_client_key_password: str = f.password("password of the private key in tls.client.keyPath", key="tls.client.keyPassword")
     tls_protocols: str = f.several("TLSv1.2,TLSv1.3", r"TLSv1\.[23]", "TLSv1.2, TLSv1.3 or both", "versions of TLS", key="tls.protocols")
     tls_ciphers: str = f.text("", "cipher suites of TLS 1.2, by Java's or OpenSSL's names; empty: Python's choice", key="tls.ciphers")
 
@@ -72,9 +87,9 @@ class TlsConfig:
             key = next((key for key, given in (needing | {asks: self.tls_client_auth != "none"}).items() if given), None)
             return key and f"{key} needs a certificate: set tls.server.certPath"
         if self.tls_client_auth != "none" and not self.tls_trust_path:
-            return f"{asks} needs the authority that signs the clients' certificates: set tls.server.trustCertPath"
+            return f"{asks} needs the certificate authority that signs the clients' certificates: set tls.server.trustCertPath"
         if self.tls_client_auth == "none" and self.tls_auth_client:
-            return f"tls.server.authClient=true checks no client while {asks}: set that to require"
+            return f"tls.server.authClient=true checks no client while {asks}: change the latter to require"
         return None
 
     @property
@@ -82,7 +97,7 @@ class TlsConfig:
         """Sentences about settings that are allowed, but leave a peer unchecked."""
         warnings = []
         if self.accepts_tls and self.tls_mode == "permissive" and self.tls_client_auth == "require":
-            warnings.append("a client without TLS needs no certificate: set tls.server.mode=enforcing to refuse it")
+            warnings.append("a client without TLS needs no certificate: set tls.server.mode=enforcing to refuse such clients")
         if self.dials_tls and not self.tls_auth_server:
             warnings.append("tls.client.authServer=false: anyone on the network can pose as another server")
         return warnings

@@ -97,7 +97,9 @@ def read_updates(text: bytes | None, path: str = PATH) -> dict[str, Update]:
         return {} if text is None else msgspec.json.decode(text, type=dict[str, Update])
     except msgspec.DecodeError as error:
         remedy = forget_table(path) if path == PATH else "remove it"  # a name server and a controller have no store
-        raise ConfigError(f"{path} in the store cannot be read: {error}; {remedy} to start without the changes by admin commands") from None
+        raise ConfigError(
+            f"{path} in the data directory cannot be read: {error}; {remedy} to start without the changes by admin commands"
+        ) from None
 
 
 def noted(updates: Updates, loaded: Loaded[C], done: Mapping[str, str]) -> dict[str, Update]:
@@ -124,7 +126,7 @@ def updated(loaded: Loaded[C], updates: Updates, path: str = PATH) -> tuple[Load
     origins = dict(loaded.origins)
     for key, update in valid.items():
         attribute = attributes(type(loaded.config))[key]
-        values[attribute.name] = read_value(attribute, Setting(key, update.value, f"{path} in the store"))
+        values[attribute.name] = read_value(attribute, Setting(key, update.value, f"{path} in the data directory"))
         if update.value != update.instead:
             origins[key] = f"admin command, instead of {update.instead} ({loaded.origins[key]})"
     return attrs.evolve(loaded, config=attrs.evolve(loaded.config, **values), origins=origins), valid
