@@ -16,7 +16,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The server at {{ $labels.instance }} cannot serve its role."
+          summary: "The server at {{ $labels.instance }} is running, but is not ready to serve."
           runbook: docs/reference/alerts.md
       - alert: TrmqNoMaster
         # A pod that is gone has no target, so TrmqDown misses it. The last two lines let a running group gain or lose `trmq_release`.
@@ -37,7 +37,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Broker group {{ $labels.node_id }} has only {{ $value }} copies."
+          summary: >-
+            {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
+            Broker group {{ $labels.node_id }} has only {{ $value }} replicas in sync.
           runbook: docs/reference/alerts.md
       - alert: TrmqReplicationLag
         expr: trmq_replication_lag_seconds > 1 * 60
@@ -64,7 +66,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
-            Standby {{ $labels.standby }} of {{ $labels.node_id }} does not copy the log.
+            Standby {{ $labels.standby }} of {{ $labels.node_id }} is not replicating the log.
           runbook: docs/reference/alerts.md
       - alert: TrmqAwaitsConsent
         expr: max by (namespace, trmq_release, cluster, node_id) (trmq_awaits_consent) == 1
@@ -73,7 +75,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
-            Most voters of {{ $labels.node_id }} have returned empty, so it waits for your consent.
+            Most voters of broker group {{ $labels.node_id }} have lost their data: restore it, or confirm the possible loss.
           runbook: docs/reference/alerts.md
       - alert: TrmqLostMessages
         expr: max by (namespace, trmq_release, cluster, node_id) (trmq_lost_messages) > 0
@@ -82,7 +84,7 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
-            A forced switch of {{ $labels.node_id }} has left {{ $value }} messages to send again.
+            A forced switch of {{ $labels.node_id }} has lost {{ $value }} messages: send them again with `trmq ha resend`.
           runbook: docs/reference/alerts.md
       - alert: TrmqFrequentElections
         expr: max by (namespace, trmq_release, cluster, node_id) (increase(trmq_elections_total[15m])) >= 4
@@ -98,14 +100,14 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The broker at {{ $labels.instance }} is unfit: {{ $labels.reason }}."
+          summary: "The broker at {{ $labels.instance }} is unhealthy: {{ $labels.reason }}."
           runbook: docs/reference/alerts.md
       - alert: TrmqDamaged
         expr: trmq_damaged_parts > 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The store of the broker at {{ $labels.instance }} is damaged, and is not repaired yet."
+          summary: "The data directory of the broker at {{ $labels.instance }} is damaged, and is not repaired yet."
           runbook: docs/reference/alerts.md
       - alert: TrmqDamageRepaired
         # A repair at the broker's start comes before the first scrape, so the counter does not rise.
@@ -114,7 +116,7 @@ groups:
           or (trmq_damage_repaired_total > 0 unless trmq_damage_repaired_total offset 1h > 0)
         labels: {severity: warning}
         annotations:
-          summary: "The broker at {{ $labels.instance }} has repaired damage in its store: check its disk."
+          summary: "The broker at {{ $labels.instance }} has repaired damage in its data directory: check its disk."
           runbook: docs/reference/alerts.md
       - alert: TrmqMasterUnreachable
         expr: trmq_proxy_master_unreachable == 1
@@ -176,14 +178,14 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.trmq_release }}{{ . }}: {{ end -}}
-            Group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}.
+            Consumer group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}.
           runbook: docs/reference/alerts.md
       - alert: TrmqConsumerStuck
         expr: max by (namespace, trmq_release, cluster, consumer_group) (trmq_consumer_group_stuck) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Group {{ $labels.consumer_group }} is stuck."
+          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Consumer group {{ $labels.consumer_group }} is stuck."
           runbook: docs/reference/alerts.md
       - alert: TrmqDeadLetters
         expr: sum by (namespace, trmq_release, cluster, node_id) (increase(trmq_dead_letters_total[10m])) > 0
@@ -197,7 +199,7 @@ groups:
           - ignoring (le) increase(trmq_event_loop_delay_seconds_bucket{le="0.524288"}[10m]) >= 3
         labels: {severity: warning}
         annotations:
-          summary: "The server at {{ $labels.instance }} often stands still for over half a second."
+          summary: "The server at {{ $labels.instance }} is often blocked for over half a second."
           runbook: docs/reference/alerts.md
       - alert: TrmqLimitNearlyFull
         expr: trmq_limit_used_ratio >= 0.8
@@ -227,5 +229,5 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The cluster {{ $labels.cluster }} has had no good backup for over a day.
+          summary: The cluster {{ $labels.cluster }} has had no successful backup for over a day.
           runbook: docs/reference/alerts.md

@@ -190,7 +190,7 @@ async def transfer(mq: Client, asked: Transfer) -> View:
         raise ConfigError(f"the broker at {slave.address} is a standby: choose a voter, or change the site with `trmq ha switch`")
     master = {info.broker_name: info.address for info in brokers if info.broker_id == 0 and not info.standby}.get(slave.broker_name)
     if master is None:
-        raise ConfigError(f"no master of {slave.broker_name} is registered, so none can hand over: the overview says why")
+        raise ConfigError(f"no master of {slave.broker_name} is registered, so leadership cannot be transferred: the overview says why")
     if master == slave.address:
         raise ConfigError(f"the broker at {master} is the master of {slave.broker_name} already")
     if asked.confirm:

@@ -81,7 +81,9 @@ class Logins:
             raise HTTPException(401, "the brokers do not accept this user and password")
         if result.verdict is Verdict.UNCHECKED:
             raise HTTPException(
-                400, "the brokers accept any password from the console: take its address, or request 26, off their white list"
+                400,
+                "the brokers accept any password from the console: remove the console's address, or request code 26, from the brokers' "
+                "whitelist",
             )
         if result.verdict is Verdict.NO_ANSWER:
             raise HTTPException(503, "no broker can check the password now: try again when one is up")

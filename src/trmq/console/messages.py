@@ -113,7 +113,7 @@ async def _by_id(mq: Client, topic: str, message_id: str) -> list[Received]:
     except MessageIllegal as error:
         if topic:
             return []
-        raise MessageIllegal(f"{error}; a unique key needs its topic") from None
+        raise MessageIllegal(f"{error}; to look up a unique key (UNIQ_KEY), give its topic too") from None
 
 
 async def _by_unique_key(mq: Client, topic: str, key: str) -> list[Received]:

@@ -48,11 +48,11 @@ class Switches:
         if self.read_only or self.allow_deletions or all_authorize:
             return self.refusal_to_send()
         return (
-            f"this change can lose messages, and {NO_AUTHORIZATION}: "
-            "set these keys, or start the console with --allow-deletions (--console-allow-deletions)"
+            f"this change can lose messages, and {NO_AUTHORIZATION}: set these settings, or start the console with --allow-deletions "
+            "(--console-allow-deletions)"
         )
 
     def refusal_to_change_users(self, all_authorize: bool) -> str | None:
         if self.read_only or all_authorize:
             return self.refusal_to_send()
-        return f"users cannot be changed here, because {NO_AUTHORIZATION}: set these keys, or use `trmq user`"
+        return f"users cannot be changed here, because {NO_AUTHORIZATION}: set these settings, or use `trmq user`"

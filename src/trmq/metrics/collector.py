@@ -21,8 +21,8 @@ logger = logging.getLogger("trmq.metrics")
 
 READY = Family("gauge", "trmq_ready", "1 if the server is caught up and can serve its role")
 DROPPED = Family("gauge", "trmq_dropped_series", "Label sets beyond metricsOtelCardinalityLimit, which are left out")
-CERTIFICATE_END = Family("gauge", "trmq_certificate_expiry_timestamp_seconds", "When the TLS certificate in use ends", "use")
-SERIES_ADVICE = "that metric leaves some out: delete unused groups and topics, or raise metricsOtelCardinalityLimit"
+CERTIFICATE_END = Family("gauge", "trmq_certificate_expiry_timestamp_seconds", "When the TLS certificate in use expires", "use")
+SERIES_ADVICE = "that metric omits some label sets: delete unused groups and topics, or raise metricsOtelCardinalityLimit"
 STARTING = "the server is starting"
 
 
@@ -82,7 +82,7 @@ class Collector:
     def why_not_master(self) -> str:
         if not self.started:
             return STARTING
-        return next((source.why_not_master() for source in self.sources if isinstance(source, Member)), "this server is no broker")
+        return next((source.why_not_master() for source in self.sources if isinstance(source, Member)), "this server is not a broker")
 
     async def collect(self, writer_for: Callable[[Mapping[str, str]], Callable[[Point], None]]) -> None:
         """Pass the points of all sources to an exporter. A metric's series beyond the limit are only counted.

@@ -12,10 +12,12 @@ from trmq.wire.codes import RequestCode, ResponseCode
 
 from .family import WORD, Family, Points
 
-BUILD = Family("gauge", "trmq_build_info", "The version of trmq, and whether its kernel runs", "version kernel")
+BUILD = Family("gauge", "trmq_build_info", "The version of trmq, and whether its Rust extension runs", "version kernel")
 CPU = Family("counter", "process_cpu_seconds_total", "Processor time")
 MEMORY = Family("gauge", "process_resident_memory_bytes", "Resident memory")
-LOOP_DELAY = Family("histogram", "trmq_event_loop_delay_seconds", "Rounds of the event loop and freezes, for which requests wait")
+LOOP_DELAY = Family(
+    "histogram", "trmq_event_loop_delay_seconds", "How long requests wait for a round of the event loop, or for a frozen process"
+)
 RPC_LATENCY = Family(
     "histogram", "rocketmq_rpc_latency_milliseconds", "Time to answer", "protocol_type request_code response_code is_long_polling result"
 )

@@ -131,7 +131,7 @@ def test_a_required_login_comes_before_the_page_and_its_end_removes_the_page(pag
         expect(page.locator("tbody")).to_contain_text("orders")
 
         console.ok("logout", page.evaluate("sessionStorage.getItem('login')"), now=True)
-        expect(page.get_by_role("status")).to_contain_text("Your login has ended")
+        expect(page.get_by_role("status")).to_contain_text("Your login has expired")
         assert "orders" not in page.content()
         log_in(page, "root", "root-secret")
         expect(page.locator("tbody")).to_contain_text("orders")

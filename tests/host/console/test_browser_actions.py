@@ -56,7 +56,7 @@ def test_a_topic_shows_its_pending_timers(page, console, mq):
     with mq.producer() as producer:
         sent = producer.send("timed", b"cancel it", keys=["o-17"], delay=3600)
     page.goto(f"{console.url}/#topic?name=timed")
-    click(page.locator(".figures div", has_text="Pending timers"), "1")
+    click(page.locator(".figures div", has_text="Pending scheduled messages"), "1")
     expect(page.locator("dialog tbody")).to_contain_text(sent.message_id)
     page.goto(f"{console.url}/#messages?by=key&topic=timed&text=o-17")
     page.locator("button.id").click()
@@ -120,7 +120,7 @@ def test_hand_the_masters_role_over_and_see_a_read_only_broker(page):
         click(page.locator(".node.slave", has_text=new), "Make master")
         expect(page.get_by_role("dialog")).to_contain_text(new)
         assert cluster.address(cluster.master()) != new
-        click(page, "Hand over")
+        click(page, "Transfer")
         expect(page.locator("dialog .notice")).to_have_text(f"{new} is the master")
         assert cluster.address(cluster.master()) == new
         with trmq.sync.connect(cluster.namesrv) as mq:

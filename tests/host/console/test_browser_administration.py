@@ -61,7 +61,7 @@ def test_the_life_of_a_user(page, guarded, guarded_broker):
         page.get_by_label("Accept the old password too").check()
         give_password(page, "hunter-3", "hunter-3")
         confirm(page)
-        click(page, "End the old password")
+        click(page, "Revoke the old password")
         confirm(page)
         assert [guarded.ask("login", user="ann", password=one)[0] for one in ("hunter-1", "hunter-3")] == [401, 200]
 

@@ -21,6 +21,6 @@ def test_find_the_group_that_holds_files(page):
             producer.send("orders", os.urandom(20_000))
         with console_of(broker.namesrv) as console:
             page.goto(f"{console.url}/#topics")
-            expect(page.locator("tbody tr", has_text="orders")).to_contain_text("7 dholds files")
+            expect(page.locator("tbody tr", has_text="orders")).to_contain_text("7 dkeeps expired files")
             click(page, "orders", "link")
             expect(page.locator("main")).to_contain_text("keeps 64 KiB of expired files until group billing has read this topic.")

@@ -131,7 +131,7 @@ async def test_a_broker_that_accepts_any_password_gives_no_login(autojump_clock,
     async with running(REQUIRED | white_list("26,35"), own_user=own_user) as console:
         status, answer = await console.attempt(password="wrong")
     assert status == 400
-    assert "white list" in answer["error"]
+    assert "whitelist" in answer["error"]
 
 
 async def test_with_the_usual_request_on_the_white_list_another_one_checks_the_password(autojump_clock):

@@ -137,7 +137,7 @@ async def test_a_user_who_may_not_read_the_brokers_time_is_told_the_worst_case(a
             with pytest.raises(ConfigError, match="older than 400h"):
                 await refuse_to_hide(mq, "orders", {"reserve.time": "400"}, addresses)
             await console.mq.admin.create_topic("orders", attributes={"reserve.time": "2000"})
-            with pytest.raises(ConfigError, match="perhaps older than the broker's time"):
+            with pytest.raises(ConfigError, match="perhaps older than the broker's retention time"):
                 await refuse_to_hide(mq, "orders", {"reserve.time": "-1"}, addresses)
         back = await app.ok("set-retention", topic="orders", keep_s=0)
         assert (back["lost"], back["is_upper_bound"]) == (1, True)

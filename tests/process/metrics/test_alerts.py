@@ -146,7 +146,7 @@ def test_a_stuck_group_has_one_alert_for_all_broker_groups_and_a_short_finding_n
         {"series": f'trmq_consumer_group_stuck{{node_id="{broker}",consumer_group="{group}",cause="no_member"}}', "values": values}
         for (broker, group), values in stuck.items()
     ]
-    alert = {"consumer_group": "billing"}, "Group billing is stuck."
+    alert = {"consumer_group": "billing"}, "Consumer group billing is stuck."
     checks = [expected("TrmqConsumerStuck", 5, alert), expected("TrmqConsumerStuck", 12)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
@@ -177,7 +177,7 @@ def test_a_cluster_alerts_while_none_of_its_machines_has_a_backup_of_the_last_da
     metric = "trmq_backup_last_success_timestamp_seconds"
     times = {"mq1": f"0x1700 {28 * hour}x100", "mq2": "0x1800"}
     series = [{"series": f'{metric}{{cluster="c",instance="{name}"}}', "values": values} for name, values in times.items()]
-    old = {"cluster": "c"}, "The cluster c has had no good backup for over a day."
+    old = {"cluster": "c"}, "The cluster c has had no successful backup for over a day."
     checks = [expected("TrmqBackupOld", 25 * 60), expected("TrmqBackupOld", 28 * 60, old), expected("TrmqBackupOld", 29 * 60)]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
@@ -186,7 +186,7 @@ def test_a_cluster_alerts_while_none_of_its_machines_has_a_backup_of_the_last_da
 def test_an_unfit_broker_and_an_unreachable_master_alert_while_that_lasts(tmp_path):
     names = [f'trmq_unfit{{instance="b",reason="{reason}"}}' for reason in ("slow_flush", "no_room")]
     series = [{"series": name, "values": "1x10 stale"} for name in (*names, 'trmq_proxy_master_unreachable{instance="p",broker_group="a"}')]
-    unfit = {"instance": "b", "reason": "slow_flush"}, "The broker at b is unfit: slow_flush."
+    unfit = {"instance": "b", "reason": "slow_flush"}, "The broker at b is unhealthy: slow_flush."
     checks = [expected("TrmqUnfit", 5, unfit), expected("TrmqUnfit", 15), expected("TrmqMasterUnreachable", 15)]
     firing = {"expr": 'count(ALERTS{alertname="TrmqMasterUnreachable"})', "eval_time": "5m", "exp_samples": [{"labels": "{}", "value": 1}]}
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks, "promql_expr_test": [firing]})
@@ -197,9 +197,10 @@ def test_damage_alerts_while_it_lasts_and_a_repair_for_an_hour(tmp_path):
     values = {'trmq_damaged_parts{instance="b"}': "1x10 0x100", 'trmq_damage_repaired_total{instance="b"}': "0x10 1x100"}
     values['trmq_damage_repaired_total{instance="at_start"}'] = "1x110"
     series = [{"series": name, "values": numbers} for name, numbers in values.items()]
-    damaged = {"instance": "b", "severity": "critical"}, "The store of the broker at b is damaged, and is not repaired yet."
+    damaged = {"instance": "b", "severity": "critical"}, "The data directory of the broker at b is damaged, and is not repaired yet."
     repaired = [
-        ({"instance": name}, f"The broker at {name} has repaired damage in its store: check its disk.") for name in ("at_start", "b")
+        ({"instance": name}, f"The broker at {name} has repaired damage in its data directory: check its disk.")
+        for name in ("at_start", "b")
     ]
     checks = [expected("TrmqDamaged", 5, damaged), expected("TrmqDamaged", 15)]
     checks += [expected("TrmqDamageRepaired", 15, *repaired), expected("TrmqDamageRepaired", 90)]
@@ -247,9 +248,12 @@ def test_the_alerts_of_sites_name_the_standby_and_count_overlapping_tails_once(t
     }
     alerts = {
         "TrmqStandbyLag": ({"standby": "n3"}, "Standby n3 of a is 1m 30s behind."),
-        "TrmqStandbyMissing": ({"standby": "n4"}, "Standby n4 of a does not copy the log."),
-        "TrmqAwaitsConsent": ({"severity": "critical"}, "Most voters of a have returned empty, so it waits for your consent."),
-        "TrmqLostMessages": ({}, "A forced switch of a has left 7 messages to send again."),
+        "TrmqStandbyMissing": ({"standby": "n4"}, "Standby n4 of a is not replicating the log."),
+        "TrmqAwaitsConsent": (
+            {"severity": "critical"},
+            "Most voters of broker group a have lost their data: restore it, or confirm the possible loss.",
+        ),
+        "TrmqLostMessages": ({}, "A forced switch of a has lost 7 messages: send them again with `trmq ha resend`."),
     }
     checks = [expected(name, 8, ({"node_id": "a"} | labels, summary)) for name, (labels, summary) in alerts.items()]
     promtool_agrees(tmp_path, {"input_series": [{"series": name, "values": values[name]} for name in values], "alert_rule_test": checks})

@@ -28,7 +28,7 @@ export async function loginIfRequired() {
 }
 
 function loginPage() {
-  const ended = sessionStorage.getItem("login") && notice(t("Your login has ended. Log in again."), "warn");
+  const ended = sessionStorage.getItem("login") && notice(t("Your login has expired. Log in again."), "warn");
   sessionStorage.removeItem("login");
   document.title = `${t("Log in")} · trmq`;
   return new Promise((resolve) => {

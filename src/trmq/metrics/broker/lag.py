@@ -23,10 +23,10 @@ from trmq.wire.names import is_system_group, is_system_topic, retry_topic
 LABELS = "topic consumer_group is_retry is_system"
 LAG = Family("gauge", "rocketmq_consumer_lag_messages", "Messages that the group has not finished", LABELS)
 LAG_AGE = Family("gauge", "rocketmq_consumer_lag_latency_milliseconds", "The age of the oldest unfinished message", LABELS)
-IN_FLIGHT = Family("gauge", "rocketmq_consumer_inflight_messages", "Unfinished messages that a consumer has", LABELS)
+IN_FLIGHT = Family("gauge", "rocketmq_consumer_inflight_messages", "Unfinished messages that a consumer has fetched", LABELS)
 READY = Family("gauge", "rocketmq_consumer_ready_messages", "Messages that wait for a consumer", LABELS)
 READY_AGE = Family("gauge", "rocketmq_consumer_queueing_latency_milliseconds", "The age of the oldest message never fetched", LABELS)
-STUCK = Family("gauge", "trmq_consumer_group_stuck", "1 for each cause that keeps a group from going on", "consumer_group cause")
+STUCK = Family("gauge", "trmq_consumer_group_stuck", "1 for each cause that blocks a consumer group", "consumer_group cause")
 
 
 @attrs.define

@@ -12,8 +12,10 @@ from trmq.wire.limits import SEND_RATE, number_of
 
 GROUP_RATE = Family("gauge", "trmq_consumer_group_rate_limit", "Messages a second that the group may get here", "consumer_group")
 PAUSED = Family("gauge", "trmq_consumer_group_paused", "1 while the group is paused", "consumer_group")
-HELD = Family("counter", "trmq_consumer_group_held_back_total", "Pulls and pops that a limit or a pause has held", "consumer_group")
-SEND_RATES = Family("gauge", "trmq_send_rate_limit", "Messages a second that a topic takes or a user sends here", "kind name")
+HELD = Family("counter", "trmq_consumer_group_held_back_total", "Pulls and pops that a limit or a pause has delayed", "consumer_group")
+SEND_RATES = Family(
+    "gauge", "trmq_send_rate_limit", "Messages a second that a topic accepts or a user may send at this broker", "kind name"
+)
 REFUSED = Family("counter", "trmq_sends_refused_by_limit_total", "Sends that this limit has refused", "kind name")
 
 

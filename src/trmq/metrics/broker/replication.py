@@ -21,12 +21,20 @@ from .storage import age_ms, read_number
 MASTER = Family("gauge", "trmq_master", "1 on the master of a group")
 EPOCH = Family("gauge", "trmq_epoch", "The newest epoch that the broker knows")
 ELECTIONS = Family("counter", "trmq_elections_total", "Elected masters that the broker has known")
-UNFIT = Family("gauge", "trmq_unfit", "1 for each reason why the broker would serve badly as a master", "reason")
+UNFIT = Family("gauge", "trmq_unfit", "1 for each reason why the broker is too unhealthy to be a good master", "reason")
 CLOCK_SKEW = Family("gauge", "trmq_clock_skew_seconds", "How far the wall clock is ahead of the group's clock")
-IN_SYNC = Family("gauge", "trmq_replicas_in_sync", "The master, and its connected slaves within haMaxGapNotInSync")
-EXPECTED = Family("gauge", "trmq_replicas_expected", "The voters; else the registered brokers, or those that a send needs")
+IN_SYNC = Family(
+    "gauge", "trmq_replicas_in_sync", "The number of replicas in sync: the master, and its connected slaves within haMaxGapNotInSync"
+)
+EXPECTED = Family(
+    "gauge",
+    "trmq_replicas_expected",
+    "The expected number of replicas: the voters; without voters, the registered brokers, or those that a send needs",
+)
 LAG_BYTES = Family("gauge", "trmq_replication_lag_bytes", "The part of the log that a connected slave has not confirmed", "slave")
-LAG_SECONDS = Family("gauge", "trmq_replication_lag_seconds", "The age of the oldest record in that part", "slave")
+LAG_SECONDS = Family(
+    "gauge", "trmq_replication_lag_seconds", "The age of the oldest record that a connected slave has not confirmed", "slave"
+)
 
 
 def problem_of(broker: Broker) -> str:
@@ -38,7 +46,7 @@ def problem_of(broker: Broker) -> str:
     if broker.rounds.stopping.is_set() or (broker.failover is not None and broker.failover.replica.holds(Condition.STOPPING)):
         return "the broker is stopping"
     if not broker.rounds.serving:
-        return "the broker is changing its role, or repairing its store"
+        return "the broker is changing its role, or repairing its data directory"
     if problem := _of_slave(broker.round) if broker.is_slave else _of_master(broker.round):
         return problem
     if broker.failover is not None and (problem := late_log.problem(broker.config, broker.opened.group_file)):
@@ -56,7 +64,7 @@ def why_not_master(broker: Broker) -> str:
     if broker.rounds.stopping.is_set():
         return "the broker is stopping"
     if not broker.rounds.serving:
-        return "the broker is changing its role, or repairing its store"
+        return "the broker is changing its role, or repairing its data directory"
     if broker.is_slave:
         return "the broker is a slave"
     if broker.round.replication.newer:

@@ -15,7 +15,11 @@ from trmq.replica.standing.assignment import Failover
 STANDBY = Family("gauge", "trmq_standby", "1 on a standby")
 CONNECTED = Family("gauge", "trmq_standby_connected", "1 while a standby copies this master's log", "standby")
 LAG = Family("gauge", "trmq_standby_lag_seconds", "The age of the oldest committed record that a standby lacks", "standby")
-AWAITS_CONSENT = Family("gauge", "trmq_awaits_consent", "1 while the group elects nobody, because a majority has returned empty")
+AWAITS_CONSENT = Family(
+    "gauge",
+    "trmq_awaits_consent",
+    "1 while the group waits for an operator's confirmation, because most voters have returned with empty data directories",
+)
 LOST = Family("gauge", "trmq_lost_messages", "Messages that a forced switch has left on this broker, and that nobody has sent again")
 
 

@@ -32,10 +32,17 @@ UNDISPATCHED = Family("gauge", "rocketmq_storage_dispatch_behind_bytes", "The pa
 RESERVE = Family("gauge", "rocketmq_storage_message_reserve_time_milliseconds", "The age of the oldest message", STORAGE)
 LOG_SIZE = Family("gauge", "trmq_log_size_bytes", "The size of the commit log")
 USED = Family("gauge", "trmq_disk_used_ratio", "The used share of the log's disk")
-LIMIT = Family("gauge", "trmq_disk_limit_ratio", "The share above which messages are deleted early, or sends are refused")
-FULL_IN = Family("gauge", "trmq_disk_full_seconds", "Time until that limit, at the growth of the last hour")
+LIMIT = Family("gauge", "trmq_disk_limit_ratio", "The disk usage above which messages are deleted early, or sends are refused")
+FULL_IN = Family(
+    "gauge", "trmq_disk_full_seconds", "Time until the disk usage reaches trmq_disk_limit_ratio, at the growth of the last hour"
+)
 UNREAD_DELETED = Family("counter", "trmq_unread_deleted_messages_total", "Messages that retention deleted, for each group that missed them")
-HELD = Family("gauge", "trmq_retention_held_bytes", "Expired files that a topic keeps, for its time or a group", "topic consumer_group")
+HELD = Family(
+    "gauge",
+    "trmq_retention_held_bytes",
+    "Expired files that a topic keeps, because of its retention time or a consumer group",
+    "topic consumer_group",
+)
 BACKED_UP = Family("gauge", "trmq_backup_last_success_timestamp_seconds", "When this machine's last good backup of the cluster began")
 FORECAST_S = 3600.0
 

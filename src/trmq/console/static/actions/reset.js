@@ -9,7 +9,7 @@ import { notice } from "../widgets.js";
 import { number, t } from "../words.js";
 
 const TARGETS = [
-  ["latest", t("The end: skip all that waits")],
+  ["latest", t("The end: skip all waiting messages")],
   ["earliest", t("The beginning: repeat all")],
   ["time", t("A time")],
   ["offset", t("An offset in one queue")],
@@ -31,7 +31,7 @@ async function preview(asked) {
   }
   const shown = [
     notice(t("Messages that the group will skip: {skipped}. Messages that it will get again: {repeated}.", totals(planned)), "warn"),
-    planned.fetched > 0 && notice(t("Later messages that consumers have fetched, and may have finished, come again too: {count}.", { count: number(planned.fetched) }), "warn"),
+    planned.fetched > 0 && notice(t("Later messages that consumers have fetched, and may have finished, are delivered again too: {count}.", { count: number(planned.fetched) }), "warn"),
     table(planned.moves, COLUMNS),
     h("p.muted", t("The counts include messages that the group's filter leaves out. Retries that are already scheduled still come.")),
   ];

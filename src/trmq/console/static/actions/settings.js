@@ -56,7 +56,7 @@ async function preview(page, kinds, asked) {
   const shown = [
     notice(before ? t("{name} exists, and will be changed. Broker groups: {brokers}", values) : t("{name} will be created. Broker groups: {brokers}", values), before ? "warn" : "plain"),
     comparison(kinds, before, after),
-    kept > 0 && notice(t("The queues that are taken away get no new messages. They stay readable, because they still hold {count}.", { count: number(kept) }), "warn"),
+    kept > 0 && notice(t("The removed queues get no new messages. They stay readable, because they still contain messages: {count}.", { count: number(kept) }), "warn"),
   ];
   async function apply() {
     await asVisitor(`set-${page}`, { ...asked, confirm: true });

@@ -13,13 +13,13 @@ const UNITS = [[86_400, t("days")], [3600, t("hours")], [60, t("minutes")], [1, 
 /** The time that applies: the topic's own, or else that of its brokers, which may differ among them. */
 export function keptFor(ownHours, brokersHours) {
   if (ownHours) return period(ownHours);
-  if (!brokersHours.length) return t("the broker's time");
+  if (!brokersHours.length) return t("the broker's default");
   return [...new Set([brokersHours[0], brokersHours.at(-1)])].map(period).join(" – ");
 }
 
 function loss({ lost, is_upper_bound, after: { until_read } }) {
   const values = { count: number(lost) };
-  if (is_upper_bound) return t("The brokers' time will apply, and may be too short for these messages: {count}. To read that time, you need Get on the cluster.", values);
+  if (is_upper_bound) return t("The brokers' retention time will apply, and may be too short for this many messages: {count}. To read that time, you need the permission Get on the cluster.", values);
   return until_read.length
     ? t("Messages that are too old for this rule: {count}. They are lost as soon as these groups have read them.", values)
     : t("Messages that are too old for this rule, and will be lost: {count}. A longer time does not bring them back.", values);
@@ -48,12 +48,12 @@ export function retentionButton(topic, { keep_hours, until_read, retention_known
     const shown = [
       comparison(kinds, before, after),
       lost > 0 && notice(loss(answer)),
-      absent_groups.map((group) => notice(t("Group {group} does not exist yet. No message expires until it has read it.", { group }), "warn")),
-      h("p.muted", t("All topics of a broker share one log. So a shorter time frees no disk, and a longer one keeps the files of all topics.")),
+      absent_groups.map((group) => notice(t("Group {group} does not exist yet. No message expires until that group has read the message.", { group }), "warn")),
+      h("p.muted", t("All topics of a broker share one log. So a shorter retention time frees no disk space, and a longer one keeps the files of all topics.")),
     ];
     async function apply() {
       await asVisitor("set-retention", { ...asked, confirm: true });
-      return notice(t("The change is made."), "good");
+      return notice(t("The change has been made."), "good");
     }
     return confirmation(shown, t("Apply the change"), apply);
   }
@@ -74,7 +74,7 @@ export const purgeButton = (topic) =>
   losingButton("purge-topic", topic, {
     label: t("Purge the topic"),
     title: t("Purge {topic}", { topic }),
-    warning: t("A purge hides all messages that the topic has when you confirm. You cannot undo it. The topic and its consumer groups stay, and no disk is freed."),
+    warning: t("A purge hides all messages that the topic has when you confirm. You cannot undo it. The topic and its consumer groups stay, and no disk space is freed."),
     confirm: t("Purge"),
     done: ({ messages }) => notice(t("The topic is purged. Hidden messages: {count}.", { count: number(messages) }), "good"),
   });

@@ -16,7 +16,7 @@ export function transferButton(address) {
       facts([[t("Broker group"), broker], [t("Master now"), master], [t("New master"), slave]]),
       notice(t("Sends to this broker group pause for a moment, and its clients connect again."), "warn"),
     ];
-    return confirmation(shown, t("Hand over"), apply);
+    return confirmation(shown, t("Transfer"), apply);
   }
-  return changeButton(t("Make master"), t("Hand the master's role over"), () => null, preview, { now: true, kind: ".small" });
+  return changeButton(t("Make master"), t("Transfer leadership"), () => null, preview, { now: true, kind: ".small" });
 }

@@ -28,7 +28,7 @@ async function confirmed(path, asked, label, draw, changed) {
   const shown = draw(await asVisitor(path, asked));
   async function apply() {
     const { warnings = [] } = await asVisitor(path, { ...asked, confirm: true });
-    return [changed(warnings) ?? notice(t("The change is made."), "good"), warnings.map((text) => notice(text, "warn"))];
+    return [changed(warnings) ?? notice(t("The change has been made."), "good"), warnings.map((text) => notice(text, "warn"))];
   }
   return confirmation(shown, label, apply);
 }
@@ -55,7 +55,7 @@ export function createUserButton(changed) {
   function preview(values) {
     const asked = { user: values.user.trim(), password: password(values), is_super: flag(values.is_super) };
     const draw = ({ exists }) => [
-      exists && notice(t("{user} exists. The brokers accept this only as a repeat, with the same password and type.", asked), "warn"),
+      exists && notice(t("{user} exists already. The brokers accept this request only if the password and the type are the same.", asked), "warn"),
       facts([[t("Name"), asked.user], [t("Type"), userType(asked.is_super)]]),
       asked.is_super ? notice(t("A Super user may do everything."), "warn") : notice(t("The user may do nothing until you add permissions."), "plain"),
     ];
@@ -79,7 +79,7 @@ export function passwordButton(user, changed) {
   const fields = () => [passwordFields(), h("div.whole-row", checkbox(t("Accept the old password too"), "keep_old"))];
   function preview(values) {
     const asked = { user, password: password(values), keep_old: Boolean(values.keep_old) };
-    const both = t("Both passwords will work. End the old one on this page when all applications have the new one.");
+    const both = t("Both passwords will work. Revoke the old password on this page when all applications have the new one.");
     const draw = () => notice(asked.keep_old ? both : t("The old password of {user} stops working at once, for applications and for logins.", asked), "warn");
     return confirmed("set-password", asked, t("Apply the change"), draw, changed);
   }
@@ -89,7 +89,7 @@ export function passwordButton(user, changed) {
 export function dropOldButton(user, changed) {
   const draw = () => notice(t("The old password of {user} stops working at once, for applications and for logins.", { user }), "warn");
   const preview = () => confirmed("drop-old-password", { user }, t("Apply the change"), draw, changed);
-  return changeButton(t("End the old password"), t("End the old password"), () => null, preview, { now: true });
+  return changeButton(t("Revoke the old password"), t("Revoke the old password"), () => null, preview, { now: true });
 }
 
 export function deleteUserButton(user) {
@@ -112,7 +112,7 @@ export function permissionButton(user, changed) {
       name,
       h("div.row.whole-row", { role: "group", "aria-label": t("Actions") }, ACTIONS.map((action) => checkbox(action, action))),
       h("p.muted.whole-row", t("To send, a user needs Pub on the topic. To consume, it needs Sub on the topic and on the consumer group.")),
-      h("div.whole-row", checkbox(t("Only where no other entry fits"), "is_default")),
+      h("div.whole-row", checkbox(t("Only if no other entry matches"), "is_default")),
       field(t("From addresses"), { name: "source_ips", placeholder: t("Any") }),
     ];
   }

@@ -29,7 +29,7 @@ export function brokerGroup(group) {
     ),
     group.sites != null && sites(group.sites),
     controllers.length > 0 && h("div.row.muted", t("Controllers"), controllers.map(controller)),
-    master?.read_only && notice(t("The master is read-only (brokerPermission), so this broker group takes no new messages."), "warn"),
+    master?.read_only && notice(t("The master is read-only (brokerPermission), so this broker group accepts no new messages."), "warn"),
     !isDenied(group) && troubles(group).map((problem) => notice(problem, "warn")),
     group.members.filter((member) => member.damage?.repaired).map((member) => notice(`${member.address}: ${t("This broker has repaired damage since its start. Check its disk.")} (${member.damage.repaired})`, "warn")),
   );

@@ -10,7 +10,7 @@ import { FATES } from "../zh_sentences.js";
 const STATES = {
   waiting: [t("Waiting"), "warn"],
   filtered: [t("Filtered"), "plain"],
-  in_work: [t("In work"), "warn"],
+  in_work: [t("In progress"), "warn"],
   retry: [t("Retry"), "warn"],
   dead: [t("Dead letter"), "bad"],
   passed: [t("Passed"), "good"],

@@ -9,15 +9,15 @@ import { FINDINGS } from "../zh_sentences.js";
 const CAUSES = {
   paused: t("Paused"),
   refused: t("Refused"),
-  no_member: t("No member"),
+  no_member: t("No consumer"),
   different_subscriptions: t("Different subscriptions"),
-  dead_lock_holder: t("Lock of a dead member"),
-  member_stuck: t("A member is stuck"),
+  dead_lock_holder: t("Lock of a dead consumer"),
+  member_stuck: t("A consumer is stuck"),
   queue_without_owner: t("Queue without an owner"),
-  retry_storm: t("Storm of retries"),
+  retry_storm: t("Many retries"),
   too_slow: t("Too slow"),
   limited: t("Limited"),
-  more_members_than_queues: t("Idle members"),
+  more_members_than_queues: t("Idle consumers"),
 };
 
 const title = ({ cause }) => CAUSES[cause] ?? cause;

@@ -14,7 +14,7 @@ const PAGE = 64; // as in fields.py
 const TAIL_MS = 1000;
 const TAIL_ROWS = 100;
 const COLUMNS = [
-  column(t("Message id"), "message_id", "name", (_, row) => [opener(row), isWaiting(row) && [" ", badge(t("Timer or transaction"), "warn")]]),
+  column(t("Message id"), "message_id", "name", (_, row) => [opener(row), isWaiting(row) && [" ", badge(t("Scheduled or transactional"), "warn")]]),
   dated(t("Stored"), "store_ms"),
   [t("Queue / offset"), (row) => `${row.broker_name} / ${row.queue_id} / ${row.queue_offset}`, "place", (row) => `${row.broker_name} ${row.queue_id} ${row.queue_offset}`],
   column(t("Tag"), "tag", "clip"),
@@ -87,12 +87,12 @@ async function found(by, asked, values) {
 async function pages(asked, trail = []) {
   const { messages: rows, next, scanned, left } = await asVisitor("browse", { ...asked, page: trail.at(-1) });
   const turn = (text, to) => button(text, () => load(element, () => pages(asked, to)));
-  const counts = t("Page {page}. Messages read for it: {scanned}. Still to read: {left}.", { page: trail.length + 1, scanned: number(scanned), left: number(left) });
+  const counts = t("Page {page}. Messages scanned for this page: {scanned}. Still to scan: {left}.", { page: trail.length + 1, scanned: number(scanned), left: number(left) });
   const order = asked.since_ms == null ? t("Newest first") : t("Oldest first");
   const element = h(
     "div.stack",
     h("div.row", h("span.muted.grow", counts), trail.length > 0 && turn(t("Previous page"), trail.slice(0, -1)), next && turn(t("Next page"), [...trail, next])),
-    card(order, table(rows, COLUMNS, next ? t("Nothing matches on this page. The next page reads on.") : t("Nothing found."))),
+    card(order, table(rows, COLUMNS, next ? t("Nothing matches on this page. The next page continues the search.") : t("Nothing found."))),
   );
   return element;
 }

@@ -45,7 +45,7 @@ function draw(data) {
       tile(t("Total lag"), data.totals.lag, "lag", !data.groups_sampled.error),
       h("section.card.counts", counts.map(([name, count]) => h("div", h("span.muted", name), h("b", count)))),
     ),
-    members.some((member) => member.release?.startsWith("Apache")) && unknowns([t("Apache's brokers do not tell whether a queue stands still, so a stuck member shows only as lag and its age.")]),
+    members.some((member) => member.release?.startsWith("Apache")) && unknowns([t("Apache's brokers do not report whether a queue is stuck, so a stuck consumer shows only in the lag and in the age of the oldest message.")]),
     h("div.broker-groups", data.brokers.map(brokerGroup)),
     h(
       "div.halves",

@@ -23,10 +23,10 @@ function holding({ broker, group, bytes: count }) {
   const values = { broker, group, size: bytes(count) };
   return group
     ? t("{broker} keeps {size} of expired files until group {group} has read this topic.", values)
-    : t("{broker} keeps {size} of expired files for the time of this topic.", values);
+    : t("{broker} keeps {size} of expired files because of this topic's retention time.", values);
 }
 
-const holds = (row) => row.held?.length > 0 && h("span", { title: row.held.map(holding).join("\n") }, badge(t("holds files"), "warn"));
+const holds = (row) => row.held?.length > 0 && h("span", { title: row.held.map(holding).join("\n") }, badge(t("keeps expired files"), "warn"));
 
 export function topics(_, signal) {
   const system = h("input", { type: "checkbox" });
@@ -39,7 +39,7 @@ export function topics(_, signal) {
     numeric(t("In / s"), "in_per_s"),
     numeric(t("Bytes in / s"), "bytes_in_per_s", bytes),
     numeric(t("Out / s"), "out_per_s"),
-    numeric(t("Timers"), "timers"),
+    numeric(t("Scheduled messages"), "timers"),
     numeric(t("Transactions"), "transactions"),
     [t("Kept for"), (row) => [h(row.keep_hours ? "span" : "span.muted", kept(row, row.brokers_hours)), holds(row)], "text", (row) => row.keep_hours ?? row.brokers_hours[0]],
     [t("Consumer groups"), (row) => someGroups(row.groups, row), "text", (row) => row.groups?.length],
@@ -50,7 +50,7 @@ export function topics(_, signal) {
 
 function retentionFacts(numbers, hours) {
   const time = [t("Kept for"), kept(numbers, hours)];
-  if (!numbers.retention_known) return [time, [t("The brokers' time (fileReservedTime)"), hours.length ? keptFor(null, hours) : "–"]];
+  if (!numbers.retention_known) return [time, [t("The brokers' retention time (fileReservedTime)"), hours.length ? keptFor(null, hours) : "–"]];
   return [
     time,
     [t("And until read by"), numbers.until_read.length ? links("group", numbers.until_read) : "–"],
@@ -85,7 +85,7 @@ export function topic({ name = "" }, signal) {
         [t("In / s"), number(numbers.in_per_s)],
         [t("Bytes in / s"), bytes(numbers.bytes_in_per_s)],
         [t("Out / s"), number(numbers.out_per_s)],
-        [t("Pending timers"), waitingButton(name, "timers", numbers.timers)],
+        [t("Pending scheduled messages"), waitingButton(name, "timers", numbers.timers)],
         [t("Open transactions"), waitingButton(name, "transactions", numbers.transactions)],
         [t("Kept for"), kept(numbers, brokers_hours)],
       ]),

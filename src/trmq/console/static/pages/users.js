@@ -24,8 +24,8 @@ const COLUMNS = [
 function limits({ guarded, all_authorize }, missing) {
   return [
     !guarded && notice(t("The brokers check no users, because access control is off."), "warn"),
-    !all_authorize && notice(t("To change users here, the console must see authenticationEnabled=true and authorizationEnabled=true on every broker. Without these keys, permissions have no effect."), "warn"),
-    missing.length > 0 && notice(t("No master of {brokers} answers or accepts you, so its users are not shown. You can still withdraw a right at the other broker groups. Repeat that later.", { brokers: missing.join(", ") }), "warn"),
+    !all_authorize && notice(t("To change users here, the console must see authenticationEnabled=true and authorizationEnabled=true on every broker. Without these settings, permissions have no effect."), "warn"),
+    missing.length > 0 && notice(t("No master of {brokers} answers or accepts your login, so its users are not shown. You can still revoke a permission at the other broker groups. Repeat that change later.", { brokers: missing.join(", ") }), "warn"),
   ];
 }
 

@@ -6,7 +6,7 @@ import { column, dated, numeric, table } from "../table.js";
 import { button, dialog, href, load, unknowns } from "../widgets.js";
 import { number, t } from "../words.js";
 
-const TITLES = { timers: t("Pending timers"), transactions: t("Open transactions") };
+const TITLES = { timers: t("Pending scheduled messages"), transactions: t("Open transactions") };
 
 async function list(topic, kind) {
   const { rows, total, unknown } = await asVisitor("waiting", { topic, kind });
