@@ -13,13 +13,13 @@ class Differs(NamedTuple):
     fails: bool = False
 
 
-OWN_KEYS = "trmq prints the keys that it honours; Apache prints all of its own"
+OWN_KEYS = "trmq prints only the settings that it supports; Apache prints all of its settings"
 NO_PASSWORD = Differs("trmq shows no password; the other columns are equal", r"^\w+ (\S+) (?:Normal|Super) ")
 DIFFERS = {
-    "getBrokerConfig": Differs(f"{OWN_KEYS}. trmq adds one that it ignores: see `exportMetrics`"),
+    "getBrokerConfig": Differs(f"{OWN_KEYS}. trmq also prints one setting that it ignores: see `exportMetrics`"),
     "getNamesrvConfig": Differs(OWN_KEYS),
     "getControllerConfig": Differs(OWN_KEYS),
-    "brokerStatus": Differs("trmq adds keys about replication and its event loop, and names some latency classes differently"),
+    "brokerStatus": Differs("trmq adds fields about replication and its event loop, and names some latency classes differently"),
     "electMaster": Differs("it works; against Apache's controller, mqadmin cannot read the answer and fails after the election"),
     "getUser": NO_PASSWORD,
     "listUser": NO_PASSWORD,
@@ -37,7 +37,7 @@ DIFFERS = {
     "resetMasterFlushOffset": Differs("trmq's slave refuses it, because it does not act as the master; a master ignores it", fails=True),
     "copyUser": Differs("it fails, because it needs the password, which trmq does not show; use `createUser`", fails=True),
 }
-CONTAINER, ROCKSDB = "trmq has no broker container", "trmq has no RocksDB store"
+CONTAINER, ROCKSDB = "trmq has no broker container", "trmq has no RocksDB storage"
 COLD_DATA = "trmq reads old messages in threads, and has no flow control for them"
 NOT_APPLICABLE = {
     "addBroker": CONTAINER,
@@ -56,7 +56,7 @@ NOT_APPLICABLE = {
 """Those that the script runs must be refused with code 3 and a reason."""
 ANSWER_ONLY = {
     "cleanUnusedTopic": (
-        "no topic is unused. If a broker starts with queues whose topic is not in its table, the systems differ: "
+        "no topic is unused. If a broker starts with queues whose topic is not in its metadata, the systems differ: "
         "trmq adds the topic again and keeps the queues; on Apache this command removes them"
     ),
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
@@ -69,13 +69,16 @@ ANSWER_ONLY = {
 NOTES = {
     "cloneGroupOffset": "to a group that is offline",
     "consumerStatus": "the file with the consumer's state is not compared",
-    "exportMetrics": "mqadmin reads `cpuNum` from the key `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
-    "getBrokerEpoch": "of a group with an empty log. Later the offsets differ, because trmq also logs its tables",
-    "haStatus": "of an idle master and slave without a controller. Under one, the offsets differ, because trmq also logs its tables",
+    "exportMetrics": "mqadmin reads `cpuNum` from the setting `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
+    "getBrokerEpoch": "of a group with an empty log. Later the offsets differ, because trmq also writes its metadata to the log",
+    "haStatus": (
+        "of an idle master and slave without a controller. "
+        "With a controller, the offsets differ, because trmq also writes its metadata to the log"
+    ),
     "resetOffsetByTime": "the group that is online is at the end already; `tests/interop/clients/test_mqadmin.py` moves one back on trmq",
     "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
     "topicList": "trmq creates Apache's system topics, also those that it does not use, such as `RMQ_SYS_ROCKSDB_*`",
-    "updateBrokerConfig": "only for [some keys](../tasks/change-settings.md)",
+    "updateBrokerConfig": "only for [some settings](../tasks/change-settings.md)",
     "updateControllerConfig": "only for `enableElectUncleanMaster`. The new master is compared, but not the epochs",
 }
 """Limits of the other commands that pass."""
