@@ -65,7 +65,7 @@ def build(root: Path, folder: Path, *, wanted: bool = True) -> None:
     digest = loader["sources_digest"](root / "kernel")
     try:
         if not wanted:
-            raise NotBuilt("this build has no kernel: install trmq from source with cargo on PATH")
+            raise NotBuilt("this build has no Rust extension: install trmq from source with cargo on PATH")
         built = compile_crate(root / "kernel", digest)
         note.unlink(missing_ok=True)
         library.unlink(missing_ok=True)  # a running broker keeps the old file, and would crash if that were overwritten
@@ -82,7 +82,7 @@ def build(root: Path, folder: Path, *, wanted: bool = True) -> None:
 def compile_crate(crate: Path, digest: str) -> Path:
     """Run cargo, and return the library's path. Raises `NotBuilt`."""
     if sys.implementation.name != "cpython" or sysconfig.get_config_var("Py_GIL_DISABLED"):
-        raise NotBuilt("the kernel needs CPython with the GIL: install trmq there")
+        raise NotBuilt("the Rust extension needs CPython with the GIL: install trmq there")
     check_cargo(crate)
     # Cargo compares only the times of files, and an sdist's never change. The digest among the flags makes it notice other sources.
     flags = [f"-Cmetadata={digest}"]
@@ -98,7 +98,7 @@ def compile_crate(crate: Path, digest: str) -> Path:
     files = [name for each in messages if each.get("target", {}).get("name") == "trmq_kernel" for name in each.get("filenames", ())]
     libraries = [Path(name) for name in files if name.endswith((".so", ".dylib", ".dll"))]
     if done.returncode or not libraries:
-        raise NotBuilt("cargo could not build the kernel: install trmq again with `pip install -v` to see why")
+        raise NotBuilt("cargo could not build the Rust extension: install trmq again with `pip install -v` to see why")
     return libraries[0]
 
 

@@ -30,7 +30,7 @@ BUILD_NOTE = "_kernel.txt"
 def describe() -> str:
     """Say whether the kernel or pure Python runs. For pure Python, also say why, and what to do."""
     _load()
-    return "compiled kernel" if globals()["compiled"] else f"pure Python ({globals()['_problem'] or 'the kernel is switched off'})"
+    return "Rust extension" if globals()["compiled"] else f"pure Python ({globals()['_problem'] or 'the Rust extension is switched off'})"
 
 
 def sources_digest(crate: Path) -> str:
@@ -56,21 +56,21 @@ def _load() -> None:
 def _import_library() -> str:
     """Import the library as `native`. Returns why it is not used, or "" after a success."""
     if os.environ.get("TRMQ_PURE_PYTHON", "").lower() not in ("", "0", "false"):
-        return "TRMQ_PURE_PYTHON is set: unset it for the faster kernel"
+        return "TRMQ_PURE_PYTHON is set: unset it to use the faster Rust extension"
     package = Path(__file__).parent
     crate = package.parent.parent / "kernel"
     if package.parent.name == "src" and (crate / "Cargo.toml").exists():  # a checkout, where the sources can change after the build
         note = _build_note(package)
         # The note is no digest: it is missing, or it says why the build has made no library.
         if not note.isalnum():
-            return note or "the kernel is not built: run `pip install -e .` with cargo on PATH"
+            return note or "the Rust extension is not built: run `pip install -e .` with cargo on PATH"
         if note != sources_digest(crate):
-            return "the kernel was built from other sources: run `pip install -e .` again"
+            return "the Rust extension was built from other sources: run `pip install -e .` again"
     try:
         globals()["native"] = import_module("trmq._kernel")
     except ImportError as error:
         note = _build_note(package)
-        return note if " " in note else f"the kernel does not load, {error}: install trmq again"
+        return note if " " in note else f"the Rust extension does not load, {error}: install trmq again"
     return ""
 
 

@@ -41,7 +41,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "trmq_broker(topics=..., **settings): topics and keys for the broker of the fixture trmq_broker")
+    config.addinivalue_line("markers", "trmq_broker(topics=..., **settings): topics and settings for the broker of the fixture trmq_broker")
 
 
 def pytest_unconfigure() -> None:

@@ -231,7 +231,7 @@ class Drill:
     def check_logs(self) -> None:
         """A machine starts a crashed broker again, which would hide the crash."""
         for machine in self.cluster:
-            crash = re.search(r"(?s)(Traceback|[^\n]*is started again).{0,3000}", machine.server.errors())
+            crash = re.search(r"(?s)(Traceback|[^\n]*is being restarted).{0,3000}", machine.server.errors())
             assert crash is None, f"{machine.name} logs: {crash[0]}"
 
     def finish(self) -> None:

@@ -69,7 +69,7 @@ def by_remoting(mq: trmq.sync.Client, java: jvm.Driver) -> list[Case]:
 
     return [
         case("retry", "Retry 3 is due at", failing=["remoting-retry"]),
-        case("passed", "has finished it.", tags="red"),
+        case("passed", "has finished the message.", tags="red"),
         case("filtered", "blue", tags="blue"),
         case("in_work", "fetched", sleep_ms=HOUR_S * 1000),
         case("dead", "dead letter", failing=["remoting-dead"], max_reconsume=0),
@@ -92,7 +92,7 @@ def by_grpc(mq: trmq.sync.Client, driver: drivers.Driver, endpoint: str) -> list
     sender = driver.open("producer", endpoint, waiting)
     cases = [
         pushed("retry", "Retry 3 is due at", properties={"failures": "9"}, retry_delays=[1, 1, HOUR_S]),
-        pushed("passed", "has finished it"),
+        pushed("passed", "has finished the message"),
         pushed("filtered", "blue", "blue"),
         pushed("in_work", "is with a consumer", properties={"seconds": str(HOUR_S)}),
         pushed("dead", "dead letter", properties={"failures": "1"}, retryMaxTimes=0, retry_delays=[1]),
@@ -100,7 +100,7 @@ def by_grpc(mq: trmq.sync.Client, driver: drivers.Driver, endpoint: str) -> list
     ids = [producer("waiting", waiting)["id"] for _ in range(3)]
     driver.open("simple", endpoint, waiting).take(1, ack=False, batch=1, seconds=HOUR_S)
     cases += [Case(waiting, ids[0], "in_work", "was popped"), Case(waiting, ids[2], "waiting", "behind 2 others")]
-    for state, words in ("timer", "due at"), ("recalled", "was recalled"):
+    for state, words in ("timer", "due at"), ("recalled", "and then recalled"):
         sent = producer(state, name := prepared(mq, f"grpc-{state}", "DELAY"), due=int((time.time() + HOUR_S) * 1000))
         if state == "recalled":
             driver.begin("recall", sender.name, topic=name, handle=sent["handle"]).result(HOUR_S)
@@ -126,7 +126,7 @@ def expired(mq: trmq.sync.Client, java: jvm.Driver, driver: drivers.Driver, endp
             producer.send(prepared(mq, "filler"), random.randbytes(600_000))
     wait_until(lambda: all(mq.admin.topic_stats(name)[0].min_offset for name in names), "retention deletes the first file")
     mq.admin.update_broker_config(mq.admin.masters()[0].address, {"fileReservedTime": "48"})
-    return [Case(name, None, "expired", "Retention deleted it") for name in names]
+    return [Case(name, None, "expired", "Retention deleted the message") for name in names]
 
 
 def open_transaction(cluster: Cluster, mq: trmq.sync.Client, home: Path) -> None:

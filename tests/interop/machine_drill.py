@@ -77,7 +77,7 @@ class Drill(Unnoticed):
         self.machines.wait_until_spread(SPREAD_S)
         for server in self.machines.servers:
             lines = server.errors().splitlines()
-            self._report("crashed", server.name, [line for line in lines if "Traceback" in line or "is started again" in line])
+            self._report("crashed", server.name, [line for line in lines if "Traceback" in line or "is being restarted" in line])
 
 
 def _groups_reached(one: EveryWay, since: int) -> int:

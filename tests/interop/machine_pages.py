@@ -91,7 +91,7 @@ def first_message(cluster: WholeMachines) -> None:
     looked = cluster.type(blocks(FIRST, "Look at the cluster")[0])
     assert "hello" in looked.splitlines()
     assert cluster["mq2"].ip not in looked, "the status calls a machine by its name"
-    cluster["mq1"].wait_for_log("mq1 leads to loopback")
+    cluster["mq1"].wait_for_log("mq1 resolves to loopback")
     with socket.socket() as probe:
         probe.settimeout(1)
         assert probe.connect_ex(("mq1", 10913)), "the firewall has no effect"
@@ -128,7 +128,7 @@ def deaths(cluster: WholeMachines) -> None:
     with socket.create_connection(("mq1", 8081)) as grpc:
         for group in "a", "a-g2":
             os.kill(machine.pid_of(group), signal.SIGKILL)
-        machine.wait_for_log(r"(?s)(the broker has ended.*){2}")
+        machine.wait_for_log(r"(?s)(the broker has exited.*){2}")
         context = ssl.create_default_context(cafile=cluster.folder / "applications/ca.pem")
         context.wrap_socket(grpc, server_hostname="mq1").close()  # the connection has outlived both brokers
     os.kill(proxy, signal.SIGKILL)
@@ -146,7 +146,7 @@ def deaths(cluster: WholeMachines) -> None:
         assert other.stdout.readline(), "the other program has got the port"
         for machine in cluster:
             machine.start()
-        cluster["mq3"].wait_for_log("8081.* is started again")
+        cluster["mq3"].wait_for_log("8081.* is being restarted")
         cluster["mq3"].server.line("The broker.* boot success")
         cluster.wait_until_healthy()
     cluster["mq3"].pid_of("machine's proxy")
@@ -165,17 +165,17 @@ def mistakes(cluster: WholeMachines) -> None:
     network.ip(f"rule add {rule}", prefix=mq3.there)
     mq1.start()
     mq2.start()
-    mq1.wait_for_log("mq2 is not usable at port 10913, because it refuses this machine's secret")
-    mq1.wait_for_log("mq3 is not usable at port 9876, 10911, 10913, because it refuses connections")
+    mq1.wait_for_log("mq2 cannot be used at port 10913, because that machine refuses this machine's secret")
+    mq1.wait_for_log("mq3 cannot be used at port 9876, 10911, 10913, because that machine refuses connections")
     assert READY not in mq1.server.output()
     mq3.start()
-    mq1.wait_for_log("mq3 is not usable at port 10912, because it does not answer")
+    mq1.wait_for_log("mq3 cannot be used at port 10912, because that machine does not answer")
     network.ip(f"rule delete {rule}", prefix=mq3.there)
     mq2.stop()
     cluster.give_folder(mq2)
     mq2.start()
     for name in "mq2", "mq3":
-        mq1.wait_for_log(f"{name} is usable at all its ports now")
+        mq1.wait_for_log(f"{name} can now be used at all its ports")
     mq1.server.line(READY)
 
 
@@ -271,7 +271,7 @@ def growth(cluster: WholeMachines) -> None:
         cluster.discard("mq1")
         cluster.add("mq4")
         assert "trmq cluster roll mq2 mq3" in refused(cluster, "trmq cluster roll")
-        assert "keep it off" in cluster.type("trmq cluster add-machine mq4; trmq cluster remove-machine mq1; trmq cluster roll")
+        assert "keep it switched off" in cluster.type("trmq cluster add-machine mq4; trmq cluster remove-machine mq1; trmq cluster roll")
         cluster.wait_until_healthy()
         assert is_refused(cluster, old)
 
@@ -281,13 +281,13 @@ def rolls_that_stop(cluster: WholeMachines) -> None:
     with under_load(cluster) as applications, applications.sending():
         pids = [machine.server.pid for machine in cluster]
         cluster.type("trmq cluster init mq1 mq2 mq3 --folder other")
-        assert "a secret that this folder lacks" in refused(cluster, "trmq cluster roll --folder other")
+        assert "a secret that this cluster directory lacks" in refused(cluster, "trmq cluster roll --folder other")
         assert "lost.pem" in refused(cluster, "trmq cluster configure tls.server.certPath=lost.pem && trmq cluster roll")
         cluster.type("trmq cluster configure tls.server.certPath=server.pem")
         assert "without its messages" in refused(cluster, "trmq cluster configure storePathRootDir=new && trmq cluster roll")
         cluster.type("trmq cluster configure storePathRootDir=store && cp -r trmq-cluster stale && trmq cluster renew && trmq cluster roll")
         assert "another copy" in refused(cluster, "trmq cluster roll --folder stale")
-        assert "does not name mq2" in refused(cluster, "cp stale/mq1/server.* stale/mq2 && trmq cluster roll --folder stale --overwrite")
+        assert "does not contain mq2" in refused(cluster, "cp stale/mq1/server.* stale/mq2 && trmq cluster roll --folder stale --overwrite")
         assert [machine.server.pid for machine in cluster] == pids
 
         assert "no such release" in refused(cluster, "trmq cluster roll --run 'echo no such release; false'")
@@ -297,7 +297,7 @@ def rolls_that_stop(cluster: WholeMachines) -> None:
         cluster.wait_until_healthy()
         cluster["mq3"].stop()
         waiting = cluster.type(f"timeout 20 {sys.executable} -m trmq cluster roll mq1 --restart || true")
-        assert "waiting until the cluster can spare mq1" in waiting
+        assert "waiting until the cluster can work without mq1" in waiting
         assert "restarting" not in waiting
 
         old = load_client(cluster.folder / "mq1/trmq.conf", {}).config

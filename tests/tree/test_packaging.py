@@ -147,7 +147,7 @@ def kernel_files(folder: Path) -> set[str]:
 def test_with_cargo_the_wheel_has_the_kernel_for_every_python_of_its_platform(compiled_site: Path) -> None:
     assert re.search(r"Root-Is-Purelib: false\nTag: cp311-abi3-(?!any)", metadata(compiled_site).read_text("WHEEL"))
     assert top_level(compiled_site) == {"trmq", "trmq_specs"}
-    assert path_of(compiled_site) == "compiled kernel"
+    assert path_of(compiled_site) == "Rust extension"
     assert path_of(compiled_site, TRMQ_PURE_PYTHON="1").startswith("pure Python (TRMQ_PURE_PYTHON is set")
 
 
@@ -161,7 +161,7 @@ def test_auditwheel_makes_it_a_manylinux_wheel_whose_kernel_runs(compiled_site: 
     with zipfile.ZipFile(repaired) as archive:
         archive.extractall(tmp_path / "site")
     assert top_level(tmp_path / "site") == {"trmq", "trmq_specs"}, "the kernel needs no library that must be bundled"
-    assert path_of(tmp_path / "site") == "compiled kernel"
+    assert path_of(tmp_path / "site") == "Rust extension"
 
 
 def test_without_cargo_the_wheel_is_pure_and_says_what_to_do(site: Path) -> None:
@@ -191,17 +191,17 @@ def test_what_an_earlier_build_left_is_in_no_sdist_and_no_pure_wheel(checkout: P
     assert (kernel_files(sdist), (sdist / "kernel" / "Cargo.lock").exists()) == (set(), True)
     pure = unpacked_wheel(checkout, tmp_path, TRMQ_BUILD_KERNEL="never")
     assert kernel_files(pure) == {"_kernel.txt"}
-    assert path_of(pure).startswith("pure Python (this build has no kernel")
+    assert path_of(pure).startswith("pure Python (this build has no Rust extension")
 
 
 def test_an_editable_install_uses_its_kernel_only_until_the_sources_change(checkout: Path, tmp_path: Path) -> None:
     need_cargo()
-    assert path_of(checkout / "src").startswith("pure Python (the kernel is not built")
+    assert path_of(checkout / "src").startswith("pure Python (the Rust extension is not built")
     assert kernel_files(unpacked_wheel(checkout, tmp_path, "editable")) == set()
-    assert path_of(checkout / "src") == "compiled kernel"
+    assert path_of(checkout / "src") == "Rust extension"
     with open(checkout / "kernel" / "src" / "lib.rs", "a") as file:
         file.write("// pulled\n")
-    assert path_of(checkout / "src") == "pure Python (the kernel was built from other sources: run `pip install -e .` again)"
+    assert path_of(checkout / "src") == "pure Python (the Rust extension was built from other sources: run `pip install -e .` again)"
     unpacked_wheel(checkout, tmp_path, "editable", PATH="")
     assert path_of(checkout / "src").startswith("pure Python (installed without cargo")
 
@@ -251,7 +251,7 @@ def test_the_product_uses_neither_the_lab_nor_private_names_of_trio(site: Path, 
     assert sorted(path.name for path in site.rglob("*.py") if re.search(pattern, path.read_text())) == files
 
 
-@pytest.mark.parametrize(("wheel", "path"), [("site", "pure Python"), ("compiled_site", "compiled kernel")])
+@pytest.mark.parametrize(("wheel", "path"), [("site", "pure Python"), ("compiled_site", "Rust extension")])
 def test_servers_and_client_work_without_extras(request: pytest.FixtureRequest, wheel: str, path: str, tmp_path: Path) -> None:
     site = request.getfixturevalue(wheel)
 

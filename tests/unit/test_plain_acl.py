@@ -62,7 +62,7 @@ def test_a_star_is_no_pattern(converted):
 def test_only_an_admin_without_entries_becomes_a_super_user(converted, lines, is_super):
     done = converted(f"{SHOP}  {lines}\n")
     assert done.users["the-shop"].is_super == is_super
-    assert any("is no admin" in note for note in done.notes) != is_super
+    assert any("is not an admin" in note for note in done.notes) != is_super
 
 
 @pytest.mark.parametrize("addresses", ["127.0.2.*", "[127.0.2.*, 127.0.3.1]"])
@@ -124,7 +124,7 @@ def test_what_is_not_understood_is_an_error_with_its_line_and_no_password(conver
     ],
 )
 def test_a_value_that_takes_in_another_line_is_an_error_without_a_password(converted, text):
-    with pytest.raises(ConfigError, match="takes in another line") as raised:
+    with pytest.raises(ConfigError, match="continues into another line") as raised:
         converted(f"accounts:\n- {text}\n")
     assert "s3cret" not in str(raised.value)
 

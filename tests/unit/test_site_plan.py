@@ -47,9 +47,9 @@ def test_the_printed_moment_has_milliseconds_and_a_zone():
     ("changes", "cause"),
     [
         ({"n0": {"master": "n0"}}, "n0 answers"),
-        ({"n4": {"master": "n0"}}, "n4 still hears"),
-        ({"n1": {"log_end": 101}}, "n1 has a better log"),
-        ({member: {"blank": True} for member in WEST}, "new store"),
+        ({"n4": {"master": "n0"}}, "n4 is still in contact with"),
+        ({"n1": {"log_end": 101}}, "n1 has a more up-to-date log"),
+        ({member: {"blank": True} for member in WEST}, "new data directory"),
     ],
 )
 def test_force_is_refused(changes, cause):
@@ -61,7 +61,7 @@ def test_the_question_names_a_log_that_begins_late_and_lost_revocations():
     plan = plan_force(survey(n4={"log_start": 50, "log_start_ms": 1_800_000_000_000}), WEST)
     text = " ".join(describe(plan))
     assert "the log of n4 begins at 2027-01-1" in text
-    assert "repeat each revocation" in text
+    assert "if you have revoked any access, revoke it again" in text
     assert plan.forcing.loses_more_than(plan_force(survey(), WEST).forcing)
 
 

@@ -100,5 +100,5 @@ def usage_error(error: CycloptsError, verb: str) -> str:
     """Describe a usage error of Cyclopts in one sentence."""
     if isinstance(error, UnusedCliTokensError):
         hint = " Messages are read from standard input: echo hello | trmq produce TOPIC." if verb == "produce" else ""
-        return f"trmq {verb} does not take {' '.join(error.unused_tokens or ())!r}.{hint}"
+        return f"trmq {verb} does not accept {' '.join(error.unused_tokens or ())!r}.{hint}"
     return " ".join(str(error).split())

@@ -26,4 +26,7 @@ def count_difference(runtimes: Mapping[str, Mapping[str, str]], *, elects: bool)
     if len(holders) < 2:
         return ""
     counts = "; ".join(f"{count} at {', '.join(addresses)}" for count, addresses in holders.items())
-    return f"--groups differs ({counts}), so the last groups lack brokers: give all machines the same number, and not auto"
+    return (
+        f"--groups differs between the machines ({counts}), so the last broker groups lack brokers: give all machines the same number, "
+        "and not auto"
+    )

@@ -28,14 +28,17 @@ from .aside import set_aside
 ROLE_PART = "role"
 """This part is no file. It stands for `ROLE_KEYS` among the settings that admin commands have saved."""
 ROLE_KEYS = ("brokerRole", "brokerId")
-EFFECTS = {ROLE_PART: "the role from `trmq ha promote` or `demote` ends, and the configuration decides"}
+EFFECTS = {ROLE_PART: "the role from `trmq ha promote` or `demote` is removed, and the configured role applies"}
 """The parts that have a consequence of their own, which the operator is shown. For other tables, that is `OF_A_TABLE`."""
 EFFECTS |= {part.path: part.if_forgotten for part in PARTS if part.if_forgotten}
-OF_A_TABLE = "the broker starts with the table's .bak if that stays, or else without the table; a slave copies its master's"
+OF_A_TABLE = (
+    "the broker starts with the file's .bak copy if you keep that copy, or else without this metadata; a slave copies the metadata from "
+    "its master"
+)
 TABLE_ENDINGS = (".json", ".json.bak", "timercheck")
 SEALS = {SEAL_OF + part.path: part.path for part in PARTS if part.mend is Mend.FROM_MEMBER}
 """The part that stands for the seal of an edited table -> the table's path."""
-OF_A_SEAL = "the edited table counts as sound; a master passes it on to its slaves, and a slave copies its master's again"
+OF_A_SEAL = "the broker accepts the edited file as intact; a master passes it on to its slaves, and a slave copies its master's file again"
 
 
 def effect_of(part: str) -> str:
@@ -47,7 +50,7 @@ def effect_of(part: str) -> str:
     if part.rpartition("/")[0] in MIXED_FOLDERS and part.endswith(TABLE_ENDINGS):
         return OF_A_TABLE
     known = ", ".join(name for name in EFFECTS if not name.endswith(".json"))
-    raise ConfigError(f"name the parts to forget: {known}, or a JSON file in config/ or trmq/; `trmq store resync` sets the log aside")
+    raise ConfigError(f"name the parts to forget: {known}, or a JSON file in config/ or trmq/; `trmq store resync` moves the log aside")
 
 
 class ForgetPlan:

@@ -52,7 +52,7 @@ class GiveUpPlan:
     def __init__(self, disk: Disk, commit_log: str) -> None:
         checkpoints = Checkpoints(disk)
         if checkpoints.marks is None or checkpoints.foreign():
-            raise ConfigError(f"this store has no valid checkpoint of trmq, so the end of its log is unknown; {NEW_COPY}")
+            raise ConfigError(f"this data directory has no valid checkpoint of trmq, so the end of its log is unknown; {NEW_COPY}")
         self.losses: list[Loss] = []
         self._disk = disk
         self._marks = checkpoints.marks

@@ -106,7 +106,7 @@ def read_role(folder: Path) -> dict[str, Any]:
     except (OSError, ValueError) as error:
         raise ConfigError(f"{folder / ROLE} cannot be read ({error}): {forget_table(ROLE)}, then add --master-too") from None
     if not isinstance(found, dict) or not isinstance(found.get("role"), str):
-        raise ConfigError(f"{folder / ROLE} names no role: {forget_table(ROLE)}, then add --master-too")
+        raise ConfigError(f"{folder / ROLE} contains no role: {forget_table(ROLE)}, then add --master-too")
     return found
 
 
@@ -117,10 +117,10 @@ def check_role(found: ResyncPlan, master_too: bool) -> None:
         return
     if role is None:
         raise ConfigError(
-            f"{found.store} is not known to be a slave's store (there is no {ROLE} in it): add --master-too if its messages are "
+            f"{found.store} is not known to be a slave's data directory (there is no {ROLE} in it): add --master-too if its messages are "
             "on another broker too"
         )
     raise ConfigError(
-        f"{found.store} was the master ({role}) of broker group {found.role.get('brokerName')} at its last start: as a slave it saves and "
-        "truncates its diverged tail by itself; add --master-too to copy everything anyway"
+        f"{found.store} was the master ({role}) of broker group {found.role.get('brokerName')} at its last start: as a slave it saves the "
+        "records that the new master lacks and truncates its log by itself; add --master-too to copy everything anyway"
     )

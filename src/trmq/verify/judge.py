@@ -153,7 +153,7 @@ def follows_from_loss(findings: list[Finding], notes: list[str]) -> None:
         if gone := len(finding.violations) - len(kept):
             finding.violations = kept
             finding.witnesses = finding.witnesses - gone
-            notes.append(f"{gone:,} witnesses against {finding.clause} name a message that {CLAUSES['H1']} says is lost: not counted twice")
+            notes.append(f"{gone:,} violations of {finding.clause} concern a message that {CLAUSES['H1']} says is lost: not counted twice")
 
 
 def used_again(observer: Observer) -> set[str]:

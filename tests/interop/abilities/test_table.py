@@ -38,7 +38,7 @@ REMEDIES = {
     "set its attribute message.type": "create a topic of that type",
     "reset its consumer groups to the end": "reset its groups",
     "replace them with this release of trmq": "needs trmq's broker",
-    "lacks this call: use trmq's broker\n": "needs trmq's broker",  # the end of a command's line
+    "does not support this call: use trmq's broker\n": "needs trmq's broker",  # the end of a command's line
     "upgrade the broker": "upgrade",
     "connect to the name servers": "use the name servers",
 }

@@ -38,6 +38,6 @@ def test_topics_have_numbers_and_the_totals_count_alike(cluster: Cluster) -> Non
     assert (shown.code, "billing" in shown.out) == (0, True)
     if cluster.kind == "apache":
         assert (row["bytes"], row["timers"], row["transactions"]) == (None, None, None)
-        assert ("does not tell the stored bytes" in shown.err, "pending timers" in shown.err) == (True, True)
+        assert ("does not tell the stored bytes" in shown.err, "pending scheduled messages" in shown.err) == (True, True)
     else:
         assert (6_000 < row["bytes"] < 8_000, row["timers"], shown.err) == (True, 0, "")

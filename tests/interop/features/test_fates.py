@@ -68,6 +68,6 @@ def test_apaches_broker_tells_what_it_can(tmp_path: Path, capfd: pytest.CaptureF
                 wait_for_fate(case, cluster, capfd)
             assert mq.admin.message_at(trmq.MessageQueue("remoting-waiting", "broker-a", 0), 2).body == b"waiting"
         assert run(["message", "timers", "remoting-timer", "-n", cluster.name_server]) == 1
-        assert "cannot list pending timers" in capfd.readouterr().err
+        assert "cannot list pending scheduled messages" in capfd.readouterr().err
     finally:
         cluster.stop()

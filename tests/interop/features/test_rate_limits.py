@@ -91,7 +91,7 @@ def test_consumers_wait_for_a_pause_and_a_rate_and_a_producer_is_refused(stage, 
     fill(mq, 200)
     wait_until(lambda: len(program.got("free")) >= 200, "the other group has all messages", PATIENCE_S)
     assert program.got("limited") == []
-    assert "It is paused" in run("group", "show", "limited")
+    assert "The group is paused" in run("group", "show", "limited")
 
     run("group", "limit", "limited", "1")
     began = time.monotonic()
@@ -120,7 +120,9 @@ def test_apaches_broker_is_named_and_a_resume_succeeds_there(tmp_path, kind):
         admin.create_topic("T")
         admin.create_group("g")
         for change in (lambda: admin.limit_group("g", 5), lambda: admin.pause_group("g"), lambda: admin.limit_topic("T", 5)):
-            with pytest.raises(trmq.ConfigError, match=f"is not changed at {admin.masters()[0].broker_name}: those brokers have no limits"):
+            with pytest.raises(
+                trmq.ConfigError, match=f"is not changed at {admin.masters()[0].broker_name}: those brokers support no rate limits"
+            ):
                 change()
         admin.resume_group("g")
         admin.limit_topic("T", None)

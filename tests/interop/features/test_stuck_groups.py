@@ -115,7 +115,7 @@ def test_each_cause_is_named_by_the_command_and_in_a_browser(tmp_path):
         assert [listed[group] for group in HEALTHY] == [[], []]
         assert [why(cluster, group)["lag"] for group in ("grpc-failing", "grpc-hanging")] == [30, 1]
         wait_until(lambda: why(cluster, "failing")["lag"] == 30, "a commit has passed the messages that were sent back", PATIENCE_S)
-        assert "STUCK: No member is online, and 30 messages wait." in command("group", "show", "absent", "-n", cluster.name_server).out
+        assert "STUCK: No consumer is online, and 30 messages wait." in command("group", "show", "absent", "-n", cluster.name_server).out
 
 
 def test_at_apaches_broker_the_command_says_what_it_can_and_what_not(tmp_path):

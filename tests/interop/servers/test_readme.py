@@ -123,5 +123,5 @@ def test_the_commands_work_when_trmq_is_installed_outside_the_clone(tmp_path: Pa
     scripts = install(source, tmp_path)
     variables = {"PYTHONPATH": "", "TRMQ_PURE_PYTHON": ""}
     version = subprocess.check_output([scripts / "trmq", "--version"], env=SMALL_STORE_ENV | variables, text=True)
-    assert version.strip() == f"trmq {VERSION}, compiled kernel"
+    assert version.strip() == f"trmq {VERSION}, Rust extension"
     follow_the_readme(tmp_path, scripts, variables)

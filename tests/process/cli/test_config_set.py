@@ -36,7 +36,7 @@ async def test_set_changes_one_group_or_all(autojump_clock, capsys):
 async def test_a_refused_set_changes_nothing(autojump_clock, capsys):
     async with pair() as made, made.lab.connect() as mq:
         for key, value, words in (
-            ("haListenPort", "1", "change it in the file and restart (not asked: other)"),
+            ("haListenPort", "1", "change it in the broker's configuration file and restart the broker (not asked: other)"),
             ("fileReservedTim", "1", "did you mean fileReservedTime"),
             ("brokerPermission", "rw", "must be a whole number"),
         ):
@@ -63,7 +63,7 @@ async def test_status_warns_of_files_that_differ_until_the_group_has_a_setting(a
     async with pair(slave={"file_reserved_time": 1}) as made, made.lab.connect() as mq:
         found = await status(mq)
         show_groups([found])
-        differs = f"a: warning: fileReservedTime differs (72 at {made.lab.address('a')}; 1 at {made.lab.address('a1')})"
+        differs = f"a: warning: fileReservedTime differs between the brokers (72 at {made.lab.address('a')}; 1 at {made.lab.address('a1')})"
         assert (differs in capsys.readouterr().out, len(found["warnings"]), found["problems"]) == (True, 1, [])
         await set_groups(mq, {"fileReservedTime": "72"}, "a")
         assert "warnings" not in await status(mq)

@@ -292,27 +292,27 @@ def test_nothing_changes_while_a_broker_group_is_down(cluster, run, mq):
 
 
 MISTAKES = {
-    '"T": {"queus": 3}': "'queus' is no key of topics.T; did you mean queues?",
+    '"T": {"queus": 3}': "'queus' is not a field of topics.T; did you mean queues?",
     '"T": {"queues": "3"}': "topics.T.queues: expected a whole number, got '3'",
     '"T": {"queues": true}': "expected a whole number, got true",
     '"T": {"queues": 70000}': "topic T: queues is 70000: give a number from 0 to 65535",
     '"T": 8': "topics.T: expected an object, got 8",
     '"first": {}': "'first' is given twice, first in line 2",
     '"a.b": {}': "contains illegal characters",
-    '"%DLQ%g": {}': "the brokers make and keep the topic %DLQ%g",
-    '"DefaultCluster": {}': "the brokers make and keep the topic DefaultCluster",
+    '"%DLQ%g": {}': "the brokers create and manage the topic %DLQ%g",
+    '"DefaultCluster": {}': "the brokers create and manage the topic DefaultCluster",
     '"T": {"only_on": ["c"]}': "there is no broker group 'c', only a, b",
     '"T": {"only_on": ["a"], "per_broker": {"b": {}}}': "'b' is not in only_on",
     '"T": {"per_broker": {"b": {"attributes": {"message.type": "fifo"}}}}': "message.type=fifo is not supported",
     '"T": {"attributes": {"+message.type": "FIFO"}}': "without + or -",
-    '"T": {"attributes": {"trmq.state.x": 1}}': "is a state of one broker group",
+    '"T": {"attributes": {"trmq.state.x": 1}}': "describes the state of one broker group",
     '"old": {"attributes": {"cleanup.policy": "COMPACTION"}}': "old has cleanup.policy=DELETE, which cannot change",
     "'T': {}": "is not JSON: use plain double quotes",
     "# T": "is not JSON: begin a comment with //",
     '}, "groups": {"g": {"retry_delays": [1, -1]}': "group g: give retry_delays in seconds",
     '}, "groups": {"g": {"retry_delays": [], "retry_policy": {}}': "has both retry_delays and retry_policy",
     '}, "groups": {"g": {"retry_delays": ' + str([1] * 5000) + "}": "group g: its retry delays and attributes may have 16,384 bytes",
-    '}, "groups": {"TOOLS_CONSUMER": {}': "the brokers make and keep the group",
+    '}, "groups": {"TOOLS_CONSUMER": {}': "the brokers create and manage the group",
     '}, "users": {"u": {"policies": [{"resource": "*"}]}': "users.u.policies.0.actions is missing",
     '}, "group": {': "did you mean groups?",
 }
@@ -380,7 +380,7 @@ def test_only_a_flag_makes_queues_that_take_messages_and_are_not_read(run, mq):
     def wanted(queues, **more):
         return {"topics": {"T": {"queues": queues, "read_queues": 2, **more}}}
 
-    assert "would take messages in 4 queues on a, and consumers would read only 2" in run("apply", wanted(4)).sentence
+    assert "would accept messages in 4 queues on a, and consumers would read only 2" in run("apply", wanted(4)).sentence
     assert "T" not in mq.admin.topics()
     assert run("apply", wanted(4), "--shrink").code == 0
     assert run("apply", wanted(4, sys_flag=1)).code == 0
@@ -403,6 +403,6 @@ def test_only_a_flag_gives_up_messages_by_a_stricter_retention(run, mq, monkeypa
         producer.send("T", b"old")
     monkeypatch.setattr(internals, "count_before", lambda instance, queues, ms, at: count_before(instance, queues, ms + 100 * HOUR_MS, at))
     file = {"topics": {"T": {"attributes": wanted}}}  # the message counts as 100 hours old
-    assert ("this gives up 1 message older than" in run("diff", file).out, run("apply", file).code) == (hides, 2 if hides else 0)
+    assert ("this discards 1 message older than" in run("diff", file).out, run("apply", file).code) == (hides, 2 if hides else 0)
     assert json.loads(run("export").out)["topics"]["T"].get("attributes", {}) == (present if hides else wanted)
     assert run("apply", file, "--shrink").code == 0

@@ -27,7 +27,7 @@ def test_a_group_is_limited_paused_and_resumed(cli):
     assert cli("group", "limit", "billing", "100") == "group billing gets at most 100 messages a second\n"
     assert cli("group", "pause", "billing", "--for", "10m") == "group billing is paused for 10m\n"
     shown = cli("group", "show", "billing")
-    assert ("It is paused until 2" in shown, "It is limited to 100 messages a second." in shown) == (True, True)
+    assert ("The group is paused until 2" in shown, "The group is limited to 100 messages a second." in shown) == (True, True)
     cli("group", "resume", "billing")
     view = json.loads(cli("group", "show", "billing", "--why", "-o", "json"))
     assert (view["paused"], view["rate_limit"]) == (False, 100)

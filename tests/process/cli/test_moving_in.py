@@ -63,7 +63,7 @@ def test_the_old_spelling_of_a_size_counts_only_for_a_store_that_was_written_wit
         send(namesrv)
     with serving(conf(sizes), "--store", tmp_path / "old") as (namesrv, said):
         assert stored(namesrv) == "one\n"
-    assert "mapedFileSizeConsumeQueue counts here, but Apache ignores it" in said[0]
+    assert "mapedFileSizeConsumeQueue takes effect in trmq, but Apache's broker ignores that spelling" in said[0]
 
 
 def write_sparse(file, size):
@@ -78,7 +78,7 @@ def test_the_old_spelling_of_the_logs_size_counts_unless_the_log_has_the_default
         write_sparse(tmp_path / "commitlog" / f"{number << 20:020}", size)
     loaded = fitted(load_broker(f"storePathRootDir={tmp_path}\nmapedFileSizeCommitLog={1 << 20}"))
     assert loaded.config.mapped_file_size_commit_log == (1 << 20 if counts else 1 << 30)
-    assert any("could not open this store with this file" in warning for warning in loaded.warnings) == counts
+    assert any("could not open this data directory with this file" in warning for warning in loaded.warnings) == counts
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_a_store_that_has_lost_its_queues_opens_with_the_old_spelling(conf, serv
 def test_a_running_broker_keeps_its_log_and_its_own_name_server(conf, serving, tmp_path):
     file = conf(f"mappedFileSizeCommitLog=1048576\nstorePathRootDir={tmp_path}/s1\nstorePathCommitLog={tmp_path}/s1/commitlog")
     with serving(file) as (namesrv, _), connect(namesrv) as mq:
-        assert "seems to be the log of another store" in trmq("serve", "-c", file, "--store", tmp_path / "s2").sentence
+        assert "seems to be the log of another data directory" in trmq("serve", "-c", file, "--store", tmp_path / "s2").sentence
         with pytest.raises(RemoteRefused, match="leave the name server of its own"):
             mq.admin.update_broker_config(mq.admin.masters()[0].address, {"namesrvAddr": "127.0.0.1:1"})
 
@@ -134,10 +134,12 @@ def test_a_commit_log_outside_the_store_has_one_broker_and_is_not_left_behind(co
         (tmp_path / "linked" / "commitlog").symlink_to(tmp_path / "disk2")
         assert "another broker writes its commit log in" in trmq("serve", "-c", file, "--store", tmp_path / "linked").sentence
         send(namesrv)
-    assert "seems to be the log of another store" in trmq("serve", "-c", file, "--store", tmp_path / "other").sentence
+    assert "seems to be the log of another data directory" in trmq("serve", "-c", file, "--store", tmp_path / "other").sentence
     assert [file.name for file in (tmp_path / "disk2").iterdir()] == ["0" * 20]
     assert trmq("store", "check", tmp_path / "store").code == 0
-    assert "disk2 has this store's log: remove the key" in trmq("config", "check", conf(keys + "disk3")).sentence
+    assert (
+        "disk2 contains the commit log of this data directory: remove the setting" in trmq("config", "check", conf(keys + "disk3")).sentence
+    )
     (tmp_path / "disk2").rename(tmp_path / "disk3")
     with serving(conf(keys + "disk3")) as (namesrv, _):
         assert stored(namesrv) == "one\n"
@@ -155,7 +157,7 @@ def test_a_store_in_apaches_default_folder_is_named_and_sighup_closes_a_store(co
     assert not (tmp_path / "store" / "abort").exists()
     with serving(file) as (_, said):
         pass
-    assert "~/store has the store of an Apache broker" in said[0]
+    assert "~/store contains the data of an Apache broker" in said[0]
 
 
 @pytest.mark.parametrize(

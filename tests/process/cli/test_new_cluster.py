@@ -213,7 +213,7 @@ def test_a_later_group_does_not_create_the_user_with_its_first_password():
 @pytest.mark.parametrize(
     ("setting", "named"),
     [
-        ("machineName=mq2", "does not name mq2"),
+        ("machineName=mq2", "does not contain mq2"),
         ("machineName=mq4", "is not in machines"),
         ("innerClientAuthenticationCredentials=", "needs innerClientAuthenticationCredentials"),
         ("tls.client.trustCertPath=other/ca/ca.pem", "has not signed"),
@@ -230,7 +230,7 @@ def test_another_broker_is_only_warned_of_its_certificate(capsys):
     init()
     Path("broker.conf").write_text(f"brokerIP1=mq2\ntls.server.certPath={TOP}/mq1/server.pem\ntls.server.keyPath={TOP}/mq1/server.key")
     assert run(["config", "check", "broker.conf"]) == 0
-    assert "does not name mq2" in capsys.readouterr().err
+    assert "does not contain mq2" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

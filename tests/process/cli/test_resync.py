@@ -51,7 +51,7 @@ def test_everything_but_the_configuration_moves_and_nothing_is_lost(store: Path)
     done = trmq("store", "resync", store, "--yes")
     assert (done.code, done.err) == (0, "")
     assert "slave 1 of group a" in done.out
-    assert "trmq/tail-*.log (truncated earlier" in done.out
+    assert "trmq/tail-*.log (messages that were truncated earlier" in done.out
     (aside,) = store.glob("aside-*")
     moved = names(aside)
     assert moved == before - STAY
@@ -128,7 +128,7 @@ def test_a_commit_log_behind_a_link_stays_on_its_disk(store: Path, tmp_path: Pat
         ('{"role": "SYNC_MASTER", "brokerName": "a"}', "was the master (SYNC_MASTER) of broker group a"),
         (None, "is not known to be a slave"),
         ("{", "role.json cannot be read"),
-        ("[]", "role.json names no role"),
+        ("[]", "role.json contains no role"),
     ],
 )
 def test_a_store_that_was_no_slave_is_left_alone(store: Path, role: str | None, named: str) -> None:
@@ -169,7 +169,7 @@ def test_a_running_broker_and_a_master_that_is_meant(tmp_path: Path) -> None:
 
 
 def test_no_store(tmp_path: Path) -> None:
-    assert "is not a store" in trmq("store", "resync", tmp_path, "--yes").sentence
+    assert "is not a broker's data directory" in trmq("store", "resync", tmp_path, "--yes").sentence
 
 
 @pytest.mark.parametrize("link", [False, True])

@@ -32,7 +32,7 @@ def test_other_input_stays_as_it_is(line):
 
 
 def test_damaged_utf16_is_refused():
-    with pytest.raises(MessageIllegal, match="begins as utf-16-le, but is not"):
+    with pytest.raises(MessageIllegal, match="begins like utf-16-le, but is not"):
         cut("\ufeffone".encode("utf-16-le")[:-1], 100)
 
 

@@ -135,7 +135,7 @@ def test_produce_sends_timer_messages(server: Server) -> None:
     assert sorted("recall_handle" in place for place in places) == [False, True, True]
     got = cli(server, "consume", "later", "--from", "first", "--count", 2, "--timeout", 20)
     assert sorted(got.out.split()) == ["past", "soon"]
-    assert "is no time" in cli(server, "produce", "later", "--deliver-at", "noon", stdin=b"x").err
+    assert "is not a time" in cli(server, "produce", "later", "--deliver-at", "noon", stdin=b"x").err
 
 
 def test_jsonl_there_and_back_with_any_bytes(server: Server) -> None:
@@ -409,7 +409,7 @@ def test_store_check(server: Server, tmp_path: Any) -> None:
     assert facts["keys_checked"] == 100
     table = trmq("store", "check", own.store)
     assert table.code == 0
-    assert "The store is fine." in table.out
+    assert "The data directory is intact." in table.out
     assert {path: (path.stat().st_mtime_ns, path.stat().st_size) for path in sorted(own.store.rglob("*"))} == before
 
     segment = sorted((own.store / "commitlog").iterdir())[0]
@@ -423,7 +423,7 @@ def test_store_check(server: Server, tmp_path: Any) -> None:
         assert not summary["ok"]
     table = trmq("store", "check", own.store)
     assert table.code == 7
-    assert "The store is DAMAGED" in table.out
+    assert "The data directory is DAMAGED" in table.out
     segment.write_bytes(whole)
     os.truncate(segment, 30_000)
     assert trmq("store", "check", own.store).code == 7

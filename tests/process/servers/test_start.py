@@ -28,14 +28,14 @@ def serve(store: Path, *options: object, **env: str) -> Finished:
 @pytest.mark.parametrize(
     ("line", "sentence"),
     [
-        ("brokerNmae=b", "broker.conf line 2: brokerNmae is not a key of trmq or of Apache RocketMQ 5.5; did you mean brokerName?"),
+        ("brokerNmae=b", "broker.conf line 2: brokerNmae is not a setting of trmq or of Apache RocketMQ 5.5; did you mean brokerName?"),
         ("listenPort=eleven", "listenPort='eleven' must be"),
         ("listenPort=70000", "listenPort='70000' must be"),
         ("flushDiskType=SOMETIMES", "flushDiskType='SOMETIMES' must be"),
         ("mappedFileSizeCommitLog=-1", "mappedFileSizeCommitLog='-1' must be"),
         ("brokerRole=SLAVE", "brokerRole=SLAVE needs a brokerId above 0"),
         ("brokerId=1", "brokerRole=ASYNC_MASTER needs brokerId=0, but brokerId=1"),
-        ("aclEnable=true", "aclEnable=true is not supported: ACL 1.0 is gone"),
+        ("aclEnable=true", "aclEnable=true is not supported: trmq has no ACL 1.0"),
     ],
 )
 def test_a_wrong_key(tmp_path: Path, line: str, sentence: str) -> None:
@@ -55,7 +55,7 @@ def test_a_wrong_key_as_a_flag_and_in_the_environment(tmp_path: Path) -> None:
     done = serve(tmp_path, "--set", "fileReservedTime")
     assert (done.code, "KEY=VALUE is expected" in done.sentence) == (USAGE, True)
     done = serve(tmp_path, TRMQ_FILE_RESERVED_TIM="3")
-    assert (done.code, "environment TRMQ_FILE_RESERVED_TIM: there is no such key" in done.sentence) == (USAGE, True)
+    assert (done.code, "environment TRMQ_FILE_RESERVED_TIM: there is no such setting" in done.sentence) == (USAGE, True)
 
 
 @pytest.mark.parametrize("verb", ["serve", "namesrv"])

@@ -344,7 +344,7 @@ async def test_one_member_of_a_group_per_connection(autojump_clock: Clock) -> No
     async with running() as lab, lab.connect() as mq:
         await mq.admin.create_topic("T", queues=1)
         async with mq.consumer("T", group="g"):
-            with pytest.raises(trmq.ConfigError, match="second member"):
+            with pytest.raises(trmq.ConfigError, match="second consumer"):
                 async with mq.consumer("T", group="g"):
                     pass
         async with mq.consumer("T", group="g") as consumer:

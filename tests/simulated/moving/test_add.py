@@ -220,7 +220,7 @@ async def test_a_group_that_would_allow_more_than_the_others_is_not_added(autoju
         await access["a"].deny("shop", "Topic:salaries", "All")
         with pytest.raises(ConfigError, match="authenticationEnabled=true"):
             await add_group(MoveContext(mq, Lines()), "open", like="a")
-        with pytest.raises(ConfigError, match="other rights or limits for the users shop"):
+        with pytest.raises(ConfigError, match="different permissions or limits for the users shop"):
             await add_group(MoveContext(mq, Lines()), "b", like="a")
         await access["b"].deny("shop", "Topic:salaries", "All")
         await add_group(MoveContext(mq, Lines()), "b", like="a")

@@ -127,7 +127,7 @@ async def test_a_drain_says_before_its_first_copy_that_it_must_be_repeated_after
     monkeypatch.setattr(timers, "_copy", lost)
     async with two_groups() as (_, mq, producer):
         await producer.send("orders", b"x", queue=OLD, delay=DAY_S)
-        assert any("may come twice" in line for line in (await drain(mq, seconds=1))[0].said)
+        assert any("may be delivered twice" in line for line in (await drain(mq, seconds=1))[0].said)
 
 
 async def test_a_cancelled_drain_finishes_the_timer_that_it_has_copied(autojump_clock, monkeypatch):

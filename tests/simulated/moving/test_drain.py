@@ -48,7 +48,7 @@ async def test_a_producer_that_names_its_queue_holds_the_drain_up_and_is_shown(a
 
         nursery.start_soon(keep_sending)
         lines, ended = await drain(mq)
-        assert (ended, lines.last_status) == (False, "still written: orders")
+        assert (ended, lines.last_status) == (False, "still receiving messages: orders")
         nursery.cancel_scope.cancel()
 
 
@@ -212,7 +212,7 @@ async def test_dead_letters_are_copied_once_and_can_be_resent(autojump_clock):
 async def test_the_last_home_of_a_topic_is_not_drained(autojump_clock):
     async with two_groups() as (lab, mq, _):
         await mq.admin.create_topic("local", broker=lab.address("a"))
-        with pytest.raises(ConfigError, match=r"sends of local.*--like a"):
+        with pytest.raises(ConfigError, match=r"sends for local.*--like a"):
             await drain(mq)
         assert OLD in (await mq.admin.route("orders")).publish
 

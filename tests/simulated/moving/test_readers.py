@@ -118,7 +118,7 @@ async def test_one_broadcasting_member_does_not_hide_the_backlog_of_stopped_memb
         lab.brokers["a"].offsets.commit("billing", "orders", 0, 0)
         await producer.send("orders", b"x", queue=OLD)
         async with mq.consumer("orders", group="billing", broadcasting=True):
-            with pytest.raises(ConfigError, match="nothing was changed: the groups billing broadcast"):
+            with pytest.raises(ConfigError, match="nothing was changed: the consumer groups billing broadcast"):
                 await drain(mq)
 
 

@@ -58,7 +58,7 @@ async def test_a_generation_outlasts_its_brokers_and_a_restart_until_the_group_i
         assert names.kv.get(ROSTER, "a") == entry
         async with lab.connect() as mq:
             assert await mq.admin.generations() == {"a": 3}
-            with pytest.raises(ConfigError, match="old log"):
+            with pytest.raises(ConfigError, match="outdated log"):
                 await forget_group(mq, "a")
             await forget_group(mq, "a", force=True)
             await trio.sleep(1)

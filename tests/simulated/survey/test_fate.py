@@ -108,7 +108,7 @@ async def test_a_filter_is_known_only_while_a_member_is_connected(
             (large,) = await send(mq, 1, tag="red", properties={"size": "9"})
             await take(consumer, 1)
             assert await state(mq, small) == ("filtered",)
-            assert (await row(mq, large))["text"] == "The group has finished it."
+            assert (await row(mq, large))["text"] == "The group has finished the message."
         assert "a filter rejected it" in (await row(mq, small))["text"]
 
 
@@ -219,7 +219,7 @@ async def test_an_expired_message_names_the_groups_that_never_got_it(
         commands.get_message(topic="T", queue="a/0", offset=1)
         assert await given[0](mq) == 1
         out, err = capfd.readouterr()
-        assert "Retention deleted it" in out
+        assert "Retention deleted the message" in out
         assert "has expired" in err
 
 

@@ -125,7 +125,7 @@ async def test_apaches_broker_is_not_taken_for_an_empty_one(autojump_clock: Mock
         like_apache(lab, monkeypatch)
         found = await pending_timers(mq, "T")
         assert (await waiting_counts(mq), found["total"]) == (None, None)
-        assert "cannot list pending timers" in found["unknown"][0]
+        assert "cannot list pending scheduled messages" in found["unknown"][0]
 
 
 async def test_a_right_on_the_topic_shows_its_timers_but_no_content_of_a_transaction(autojump_clock: MockClock) -> None:

@@ -40,12 +40,12 @@ FILES = {
 
 
 def scripts(folder: Path, /) -> None:
-    """Write mqnamesrv, mqbroker, mqproxy, mqcontroller and mqadmin into FOLDER/bin. They take Apache's options, and run this trmq.
+    """Write mqnamesrv, mqbroker, mqproxy, mqcontroller and mqadmin into FOLDER/bin. They accept Apache's options, and run this trmq.
 
     Parameters
     ----------
     folder
-        It stands for ROCKETMQ_HOME. Files that its `conf` has already are kept.
+        The directory to use as ROCKETMQ_HOME. Existing files in FOLDER/conf are kept.
     """
     python = shlex.quote(sys.executable)
     programs = folder / "bin"
@@ -54,7 +54,7 @@ def scripts(folder: Path, /) -> None:
     texts |= {programs / name: WITHOUT_JAVA for name in ("runserver.sh", "runbroker.sh", "tools.sh")}
     for path in texts:
         if path.exists() and not path.read_bytes().startswith(START.encode()):
-            raise ConfigError(f"{path} is not trmq's, so nothing was written: give a new folder")
+            raise ConfigError(f"{path} was not written by trmq, so this command has written nothing: give a new directory")
     programs.mkdir(parents=True, exist_ok=True)
     conf.mkdir(exist_ok=True)
     for path, text in texts.items():
@@ -63,4 +63,4 @@ def scripts(folder: Path, /) -> None:
     for name, text in FILES.items():
         if not (conf / name).exists():
             (conf / name).write_bytes(text.encode())
-    print(f"The scripts are in {programs}. Their servers listen on all addresses, as Apache's do.")
+    print(f"The scripts are in {programs}. The servers that they start listen on all addresses, as Apache's servers do.")

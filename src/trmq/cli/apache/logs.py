@@ -47,7 +47,7 @@ def apache_logs(*names: str) -> Iterator[None]:
             try:
                 file = stack.enter_context(closing(RotatingFile(path)))
             except OSError as error:
-                warn(f"{path} cannot be written ({error.strerror}), so only standard error has the log")
+                warn(f"{path} cannot be written ({error.strerror}), so the log goes only to standard error")
                 continue
             logs.append(log := stack.enter_context(closing(BackgroundHandler(file))))
             log.setFormatter(TextFormatter())

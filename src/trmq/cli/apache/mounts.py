@@ -35,7 +35,7 @@ def loss_warning(store: Path) -> str | None:
         if not os.access(mounted[0], os.W_OK):
             status = mounted[0].stat()
             remedy += f', and run the broker as its owner, in Compose with user: "{status.st_uid}:{status.st_gid}"'
-    return f"the messages will not last, because the store {store} is deleted with this container: {remedy}"
+    return f"the messages will be lost, because the data directory {store} is deleted with this container: {remedy}"
 
 
 def is_mounted(folder: Path) -> bool:

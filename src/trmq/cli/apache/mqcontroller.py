@@ -43,7 +43,9 @@ def _group(keys: dict[str, str], file: str) -> dict[str, str]:
     nodes, served = ([one.strip() for one in keys.pop(key, "").split(",")] for key in ("jRaftInitConf", "jRaftControllerRPCAddr"))
     own = keys.pop("jRaftServerId", "")
     if own not in nodes or len(nodes) != len(served) or not all(nodes + served):
-        raise ConfigError(f"{file}: jRaftInitConf must list jRaftServerId, and jRaftControllerRPCAddr the same nodes in the same order")
+        raise ConfigError(
+            f"{file}: jRaftInitConf must list jRaftServerId, and jRaftControllerRPCAddr must list the same nodes in the same order"
+        )
     return {
         "controllerDLegerGroup": keys.pop("jRaftGroupId", "jRaft-Controller"),
         "controllerDLegerPeers": ";".join(f"n{number}-{address}" for number, address in enumerate(served)),

@@ -68,7 +68,7 @@ def parse(program: str, usage: str, words: Sequence[str]) -> Options:
     if missing := [_shown(entry) for entry in entries if entry.endswith("!") and _names(entry)[1] not in options]:
         raise ConfigError(f"{program} needs {' and '.join(missing)}")
     if any(ignored):
-        warn(f"these words have no effect, as in Apache RocketMQ: {' '.join(ignored)}")
+        warn(f"these arguments have no effect, as in Apache RocketMQ: {' '.join(ignored)}")
     return options
 
 

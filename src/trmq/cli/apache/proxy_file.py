@@ -61,7 +61,10 @@ class ProxyFile:
         Raises `ConfigError` for `enableACL` and `namesrvDomain`.
         """
         if self.take("enableACL").lower() not in ("", "false"):
-            raise ConfigError(f"{self._name}: enableACL is of ACL 1.0, and the proxy would be open: set {' and '.join(CHECKS)}")
+            raise ConfigError(
+                f"{self._name}: enableACL belongs to ACL 1.0, which trmq does not support, so the proxy would accept every client: set "
+                f"{' and '.join(CHECKS)}"
+            )
         if self.take("namesrvDomain"):
             raise ConfigError(f"{self._name}: namesrvDomain is not supported: list the name servers in namesrvAddr")
         values = {key: self.take(key) for key in (*OF_PROXY, *CHECKS, *PLUG_INS, *(() if is_local else OF_OWN_PROCESS))}

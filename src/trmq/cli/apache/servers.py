@@ -73,7 +73,7 @@ def _proxy(options: Options) -> int:
         settings = _file(_given_or_usual(options.get("brokerConfigPath") or broker_file, "broker.conf")) + name_servers + settings
     loaded = _no_more_open(_load(BrokerConfig, _broker_defaults() | PROXY_DEFAULTS, settings, options), is_local=mode == "local")
     if file.unused:
-        loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, f"these keys of the proxy have no effect: {', '.join(file.unused)}"))
+        loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, f"these settings of the proxy have no effect: {', '.join(file.unused)}"))
     if mode == "local":
         return _broker(options, loaded, "broker", "proxy")
     if _only_prints(options, loaded):
@@ -97,7 +97,7 @@ def _no_more_open(loaded: Loaded[BrokerConfig], *, is_local: bool) -> Loaded[Bro
     if checks_users and config.remoting_listen_port >= 0 and OPEN_REMOTING not in os.environ:
         port = config.remoting_listen_port
         config = attrs.evolve(config, remoting_listen_port=-1)
-        remedy = f"give remoting clients the name servers, or set {OPEN_REMOTING}={port} if the brokers check them"
+        remedy = f"let remoting clients connect to the name servers, or set {OPEN_REMOTING}={port} if the brokers check the users"
         warnings = (*warnings, f"port {port} stays closed, because the proxy cannot check users there: {remedy}")
     if config.accepts_tls and not is_local and loaded.origins.get("remotingTlsEndsAtProxy", "default") == "default":
         config = attrs.evolve(config, remoting_tls_ends_at_proxy=True)
@@ -107,7 +107,7 @@ def _no_more_open(loaded: Loaded[BrokerConfig], *, is_local: bool) -> Loaded[Bro
 def _broker(options: Options, loaded: Loaded[BrokerConfig], *logs: str) -> int:
     """Run one broker, or only print its configuration if the options ask for that. `logs` names Apache's logs that it writes."""
     if loaded.config.machines or loaded.config.broker_groups:
-        raise ConfigError("Apache's scripts run one broker: give a file with machines or brokerGroups to `trmq serve`")
+        raise ConfigError("Apache's scripts run only one broker: if the file sets machines or brokerGroups, start it with `trmq serve`")
     if _only_prints(options, loaded):
         return 0
     from trmq.cli.base.group_stores import store_of
@@ -116,7 +116,10 @@ def _broker(options: Options, loaded: Loaded[BrokerConfig], *logs: str) -> int:
 
     if os.path.isdir(store := store_of(loaded.config)) and not os.access(store, os.W_OK):
         owner = f"{store.stat().st_uid}:{store.stat().st_gid}"
-        raise ConfigError(f'this user cannot write the store {store}: run the broker as its owner, in Compose with user: "{owner}"')
+        raise ConfigError(
+            f"this user cannot write to the data directory {store}: run the broker as the directory's owner, in Compose with user: "
+            f'"{owner}"'
+        )
     if warning := loss_warning(store):
         loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
     with apache_logs(*logs):

@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from trmq.common.installation import VERSION, needs_extra
 
-SUMMARY = "Apache RocketMQ's broker, name server and tools in Python. `trmq serve` starts both on loopback."
+SUMMARY = "Apache RocketMQ's broker, name server and tools in Python. `trmq serve` starts a broker and a name server on loopback."
 EPILOGUE = """\
 Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 cannot connect,
 4 differences found, 5 timeout (outcome unknown), 6 specification violated,
-7 store damaged, 130 interrupted.
--c FILE gives a command the cluster's machines, a user and TLS.
-Environment: TRMQ_CONFIG (the default of that file),
+7 data damaged, 130 interrupted.
+-c FILE reads the cluster's machines, a user and the TLS settings from FILE.
+Environment: TRMQ_CONFIG (the default for -c),
 NAMESRV_ADDR (as Apache's tools read it), NO_COLOR,
 TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY (the user that signs requests),
-TRMQ_PURE_PYTHON=1 (a broker does not use the compiled kernel), and
-TRMQ_<KEY> for any configuration key.
+TRMQ_PURE_PYTHON=1 (a broker does not use the Rust extension), and
+TRMQ_<KEY> for any setting, where KEY is its name.
 """
 
 
 VERBS = {
-    "serve": ("trmq.cli.servers.serve", "Run a broker until Ctrl-C, with a name server unless you name one."),
+    "serve": ("trmq.cli.servers.serve", "Run a broker until Ctrl-C, and a name server too unless you give --namesrv."),
     "namesrv": ("trmq.cli.servers.namesrv", "Run a name server until Ctrl-C."),
     "controller": ("trmq.cli.servers.controller", "Run a controller until Ctrl-C. It elects the masters of broker groups."),
-    "proxy": ("trmq.cli.servers.proxy", "Serve gRPC clients and remoting clients in front of any cluster, until Ctrl-C."),
+    "proxy": ("trmq.cli.servers.proxy", "Run a proxy for gRPC clients and remoting clients in front of any cluster, until Ctrl-C."),
     "console": ("trmq.cli.servers.console", "Serve a web console for any cluster, until Ctrl-C."),
     "testserver": (
         "trmq.cli.servers.testserver",
-        "Run a broker in memory for a test suite. It prints its address and ends with its parent.",
+        "Run a broker in memory for a test suite. It prints its address and stops when its parent process ends.",
     ),
     "dev": ("trmq.cli.local.dev", "Run a whole cluster on this machine, a process per node, with a live table."),
     "produce": ("trmq.cli.tools.produce", "Send messages, one per line of standard input (text or jsonl)."),
@@ -34,124 +34,124 @@ VERBS = {
     "bench": ("trmq.cli.tools.bench", "Measure throughput and latency of any cluster."),
     "sim": ("trmq_lab.cli", "Simulate a cluster with faults and check the run (needs trmq-lab)."),
     "verify": ("trmq.cli.tools.verify", "Test any cluster, trmq's or Apache's, under load and faults."),
-    "scripts": ("trmq.cli.apache.folder", "Write Apache's scripts, such as mqbroker, into a folder; they run trmq."),
+    "scripts": ("trmq.cli.apache.folder", "Write Apache's scripts, such as mqbroker, into a directory. These scripts run trmq."),
     "completion": ("trmq.cli.tools.completion", "Print the script that completes commands in bash, zsh or fish."),
 }
 """Commands of one word: the module with the function of that name, and the help line. `sim` is a plug-in from the package trmq-lab."""
 NOUN_HELP = {
     "topic": "Create, list, describe, purge and delete topics.",
     "group": "Consumer groups: subscriptions, lag, offsets.",
-    "dlq": "Dead letters of a group: list, show, resend, export.",
-    "message": "Look messages up by id or key.",
+    "dlq": "Dead letters of a consumer group: list, show, resend, export.",
+    "message": "Look messages up by message id or message key.",
     "user": "Users and their policies (access control).",
     "cluster": "Set up a cluster, change it, back it up, and list its brokers.",
     "ha": "Replication and failover: roles, offsets, lag, elections.",
-    "store": "Tools for the files of a store: check, backup, restore, resync, forget, tail.",
-    "spec": "The specification, clause by clause.",
+    "store": "Tools for a broker's data directory: check, backup, restore, resync, forget, tail.",
+    "spec": "Show trmq's specification: its tested guarantees (clauses).",
     "demo": "Demonstrations with real processes.",
     "config": "Show and check configuration files, and change running brokers.",
 }
 NOUNS: dict[str, dict[str, str]] = {
     "topic": {
-        "list": "All topics of the cluster.",
+        "list": "List all topics of the cluster.",
         "create": "Create a topic or change its queues, permission and retention.",
-        "show": "Route, queues and offsets of a topic.",
-        "purge": "Hide all messages that a topic has now.",
-        "limit": "Limit the messages a second that producers send to a topic.",
+        "show": "Show the route, queues and offsets of a topic.",
+        "purge": "Hide all messages that are now in a topic from its consumers.",
+        "limit": "Limit the messages per second that producers send to a topic.",
         "delete": "Delete a topic from brokers and name servers.",
     },
     "group": {
-        "list": "All consumer groups.",
+        "list": "List all consumer groups.",
         "create": "Create a consumer group or change its settings.",
-        "show": "Members, offsets and lag of a group.",
-        "reset": "Set the group's offsets of a topic: earliest, latest or a time.",
-        "clone": "Give a group the offsets of another group.",
-        "limit": "Limit the messages a second that a group gets.",
-        "pause": "Give a group no messages, for a time or until it is resumed.",
-        "resume": "End the pause of a group.",
+        "show": "Show the consumers, offsets and lag of a consumer group.",
+        "reset": "Reset a consumer group's offsets in a topic: to earliest, latest or a time.",
+        "clone": "Copy the offsets of one consumer group to another.",
+        "limit": "Limit the messages per second that a consumer group receives.",
+        "pause": "Pause the delivery to a consumer group, for a time or until you resume it.",
+        "resume": "Resume the delivery to a paused consumer group.",
         "delete": "Delete a consumer group.",
     },
     "message": {
-        "get": "One message, and its fate in each group: by id, or by queue and offset.",
-        "query": "Messages of a topic by key.",
-        "timers": "The pending timers of a topic.",
-        "transactions": "The open transactions of a topic.",
-        "resume": "Ask the producers again about a transaction that had too many checks.",
-        "trace": "Who sent and who consumed a message.",
+        "get": "Show one message, and its state in each consumer group: by id, or by queue and offset.",
+        "query": "Find the messages of a topic by message key.",
+        "timers": "List the scheduled messages of a topic that are not delivered yet.",
+        "transactions": "List the open transactions of a topic.",
+        "resume": "Ask the producers again about a transaction that has exceeded the maximum number of checks.",
+        "trace": "Show who sent and who consumed a message.",
     },
     "user": {
-        "list": "All users.",
+        "list": "List all users.",
         "create": "Create a user; the password is read from standard input.",
         "update": "Change a user's password, type or status.",
         "delete": "Delete a user and its policies.",
-        "allow": "Allow a user actions on a resource.",
-        "deny": "Deny a user actions on a resource.",
-        "revoke": "Remove a user's entry for a resource.",
-        "limit": "Limit the messages a second that a user sends.",
-        "show": "The policy entries of a user, or of all.",
+        "allow": "Allow a user to perform actions on a resource.",
+        "deny": "Forbid a user to perform actions on a resource.",
+        "revoke": "Remove a user's policy entry for a resource.",
+        "limit": "Limit the messages per second that a user sends.",
+        "show": "List the policy entries of one user, or of all users.",
         "export": "Print all users and their policies as a file.",
-        "convert": "Turn Apache's plain_acl.yml into such a file.",
-        "apply": "Create and change users and policies as a file says.",
+        "convert": "Convert Apache's plain_acl.yml into a file for `trmq user apply`.",
+        "apply": "Create and change users and policies to match a file.",
     },
     "dlq": {
-        "list": "The dead letters of a group.",
-        "show": "One dead letter with its body and properties.",
-        "resend": "Have the group get its dead letters again.",
+        "list": "List the dead letters of a consumer group.",
+        "show": "Show one dead letter with its body and properties.",
+        "resend": "Deliver the dead letters to their consumer group again.",
         "export": "Print dead letters as JSON lines.",
     },
     "cluster": {
         "init": "Write the files, certificates and secrets of a new cluster of machines.",
-        "roll": "Bring these files to the machines, and start or restart one machine at a time.",
-        "configure": "Change settings in the files of all machines.",
-        "add-machine": "Write the files of further machines, or of a standby site.",
-        "remove-machine": "Take machines out of the files.",
-        "add-application": "Create a user and its topics, and write a folder for its application.",
+        "roll": "Copy the cluster's files to the machines, and start or restart one machine at a time.",
+        "configure": "Change settings in the configuration files of all machines.",
+        "add-machine": "Write the files of additional machines, or of a standby site.",
+        "remove-machine": "Remove machines from the cluster's files.",
+        "add-application": "Create a user and its topics, and write a directory with the application's configuration.",
         "change-password": "Give an application or the operator a new password.",
-        "change-secret": "Give the brokers a new secret.",
-        "renew": "Sign the machines' certificates again.",
-        "backup": "On a machine: back up all broker groups.",
-        "restore": "Start empty machines from such a backup.",
-        "list": "Brokers, addresses, versions and rates.",
+        "change-secret": "Change the secret with which the brokers authenticate to each other.",
+        "renew": "Renew the machines' certificates.",
+        "backup": "Back up all broker groups. Run this on one of the machines.",
+        "restore": "Start empty machines from a backup of `trmq cluster backup`.",
+        "list": "List the brokers with their addresses, versions and rates.",
         "export": "Print the topics, consumer groups and users as a file.",
-        "diff": "Show how the cluster differs from such a file.",
-        "apply": "Create and change topics, consumer groups and users as such a file says.",
-        "add": "Give a new broker group its definitions and offsets, and then its share of the sends.",
-        "drain": "Empty broker groups, so that they can be stopped.",
+        "diff": "Show how the cluster differs from a file of `trmq cluster export`.",
+        "apply": "Create and change topics, consumer groups and users to match a file of `trmq cluster export`.",
+        "add": "Copy topics, consumer groups, users and offsets to a new broker group, and then route sends to it.",
+        "drain": "Stop the sends to broker groups, and wait until their messages are consumed, so that you can stop them.",
     },
     "ha": {
-        "status": "Members, offsets, lag and links of every broker group.",
-        "promote": "Make a running slave the master of its group.",
+        "status": "Show the health, brokers, offsets and replication lag of every broker group.",
+        "promote": "Make a running slave the master of its broker group.",
         "demote": "Make a running master a slave.",
-        "transfer": "Let an elected master hand over to one of its slaves.",
+        "transfer": "Transfer leadership from an elected master to one of its slaves.",
         "elect": "Ask the controller to elect a slave.",
         "forget": "Remove the id of a lost broker from the controller.",
-        "retire": "Let the name servers forget a broker group that is gone.",
-        "voters": "Add a voter to a running group, or remove one.",
-        "switch": "Make the standby site the voters, also after the loss of a site.",
-        "resend": "Send the messages again that a forced switch has lost.",
-        "give-up": "Give up damaged records of which no member has a sound copy.",
+        "retire": "Remove a broker group that no longer exists from the name servers.",
+        "voters": "Add a voter to a running broker group, or remove one.",
+        "switch": "Make the brokers of the standby site the voters, also after the loss of a site.",
+        "resend": "Resend the messages that were lost in a forced switch (`trmq ha switch --force`).",
+        "give-up": "Discard damaged records of which no broker of the group has an intact copy.",
         "controllers": "Add a node to the running controller, or remove one.",
-        "epochs": "The epochs of a group's logs: which master wrote from where.",
+        "epochs": "Show the epochs in a broker group's logs: which master wrote from which offset.",
     },
     "store": {
-        "check": "Verify log, queues, index and checkpoints of a store, trmq's or Apache's. Read-only.",
-        "backup": "Copy a store to a new folder, also while its broker runs.",
-        "restore": "Verify a backup, and make a new store of it.",
-        "resync": "Set a slave's log aside, so that it copies everything from its master again.",
-        "forget": "Set a part of a store aside, such as a damaged index.",
-        "give-up": "Give up the damaged records that keep a broker from starting.",
+        "check": "Verify log, queues, index and checkpoints of a data directory, trmq's or Apache's. Read-only.",
+        "backup": "Copy a data directory to a new directory, also while its broker runs.",
+        "restore": "Verify a backup, and create a new data directory from it.",
+        "resync": "Move a slave's log aside, so that the slave copies everything from its master again.",
+        "forget": "Move a part of a data directory aside, such as a damaged index.",
+        "give-up": "Discard the damaged records that keep a broker from starting.",
         "tail": "Print the messages that were truncated from a former master's log.",
     },
-    "spec": {"list": "List all clauses.", "show": "A clause with its source, seeded bugs and tests; or a whole page."},
+    "spec": {"list": "List all clauses.", "show": "Show a clause with its source, seeded bugs and tests; or a whole page."},
     "demo": {
         "failover": "Kill a master under load and count the lost messages.",
-        "sites": "Switch to a standby site, lose a site, and get its messages back.",
+        "sites": "Switch to a standby site, lose a site, and recover the lost site's messages.",
     },
     "config": {
-        "check": "Judge a file as the server's start does.",
-        "show": "The effective configuration, with the origin of each value.",
-        "keys": "All supported keys, with defaults.",
-        "set": "Change keys in all brokers of running groups.",
+        "check": "Validate a configuration file as the server does at its start.",
+        "show": "Show the effective configuration, with the origin of each value.",
+        "keys": "List all supported settings with their defaults.",
+        "set": "Change settings on all brokers of running broker groups.",
     },
 }
 """Commands of two words, such as `topic list`: for each noun, its verbs with their help lines. `module_of` says where their code is."""
@@ -179,14 +179,14 @@ def unknown_command(word: str, noun: str | None = None) -> str:
     near = get_close_matches(word, known, 1, 0.5)
     hint = f" Did you mean {near[0]}?" if near else ""
     typed = word if noun is None else f"{noun} {word}"
-    return f"there is no command {typed}.{hint} Known: {', '.join(known)}."
+    return f"there is no command {typed}.{hint} The commands are: {', '.join(known)}."
 
 
 def plain_help() -> str:
     """The text of `trmq --help` without the extra [cli]."""
     helps = {verb: text for verb, (_, text) in VERBS.items()} | NOUN_HELP
     lines = "\n".join(f"  {name:<11}{text}" for name, text in helps.items())
-    note = f"Each command after testserver {needs_extra('cli')}"
+    note = f"Each command that is listed below testserver {needs_extra('cli')}"
     return f"Usage: trmq COMMAND\n\n{SUMMARY}\n\n{lines}\n\n{note}\n\n{EPILOGUE}"
 
 

@@ -35,9 +35,11 @@ def run_copy(what: str, work: Callable[[Path, Path, Meter, Path], Manifest], sou
         if isinstance(error, OSError) and error.errno not in FULL:
             return fail(f"the {what} failed at {error.filename or target} ({error.strerror}): correct that, and run the command again")
         size = f" of about {amount(meter.total)}" if meter.total else ""
-        return fail(f"{target} has no room for the {what}{size}: free some space, or give a folder on another disk")
+        return fail(f"{target} has no room for the {what}{size}: free some space, or give a directory on another disk")
     finally:
         for one, handler in former.items():
             signal.signal(one, handler)
-    print(f"the {what} is done: {target} has the state of {when(manifest.began_ms)}, {len(manifest.files)} files, {amount(manifest.used)}")
+    print(
+        f"the {what} is done: {target} has the data as of {when(manifest.began_ms)}, {len(manifest.files)} files, {amount(manifest.used)}"
+    )
     return 0

@@ -40,8 +40,8 @@ def refuse_to_hide_groups(config: BrokerConfig, count: int) -> None:
     if last := max((number for number in beyond if _names(log_of(config, number))), default=0):
         remedy = f"set brokerGroups={last}" if config.broker_groups else f"give --groups {last}"
         raise ConfigError(
-            f"{store_of(config)} has messages of {last} broker groups, and consumers would miss those that do not run: "
-            f"{remedy}, or move {store_of(config, last)} away if its messages are no longer needed"
+            f"{store_of(config)} has messages of {last} broker groups, and consumers would miss the messages of the broker groups that do "
+            f"not run: {remedy}, or move {store_of(config, last)} away if its messages are no longer needed"
         )
 
 
@@ -52,5 +52,5 @@ def _names(folder: Path) -> list[str]:
         return []
     except OSError as error:
         if os.path.lexists(folder):
-            raise ConfigError(f"{folder} cannot be read ({error.strerror}): run as the broker's user") from None
+            raise ConfigError(f"{folder} cannot be read ({error.strerror}): run this command as the broker's system user") from None
         return []  # the store itself cannot be entered, which the broker reports

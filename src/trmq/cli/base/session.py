@@ -31,7 +31,7 @@ from .exit_codes import EXIT_INTERRUPTED
 from .progress import while_working
 
 DEFAULT_NAMESRV = "127.0.0.1:9876"
-FORGOTTEN_FILE = "for a cluster of `trmq cluster init`, add -c with its operator/trmq.conf or applications/trmq.conf"
+FORGOTTEN_FILE = "if the cluster was created by `trmq cluster init`, add -c with its operator/trmq.conf or applications/trmq.conf"
 R = TypeVar("R")
 _FILE: ContextVar[BrokerConfig | None] = ContextVar("trmq.config_file", default=None)
 """The keys of the file that `config_file` has loaded for the running command, or None."""
@@ -88,7 +88,7 @@ def unless_denied(what: str) -> Iterator[None]:
     except RemoteRefused as error:
         if not is_denied(error.code, error.remark) or is_unauthenticated(error.code, error.remark):
             raise
-        print(escape_controls(f"cannot tell {what}: {error.remark}"), file=sys.stderr)
+        print(escape_controls(f"cannot find out {what}: {error.remark}"), file=sys.stderr)
 
 
 def of_all_groups(

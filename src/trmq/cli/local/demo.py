@@ -49,7 +49,7 @@ def failover_demo(
     rate
         Messages per second.
     keep
-        Keep the stores and logs.
+        Keep the data directories and logs.
     as_json
         Print the result as one JSON object. Progress goes to standard error.
     """
@@ -60,7 +60,7 @@ def failover_demo(
 
 
 def sites_demo(*, rate: float = 100.0, keep: bool = False, as_json: Annotated[bool, Parameter(name="--json", negative="")] = False) -> int:
-    """Run two sites of three brokers. Switch to the standby site, lose it, force the switch back, and resend what only it had.
+    """Run two sites of three brokers. Switch to the standby site, lose it, force the switch back, and resend the lost messages.
 
     Exit code 0 if each acknowledged message has arrived in the end, 6 otherwise.
 
@@ -69,7 +69,7 @@ def sites_demo(*, rate: float = 100.0, keep: bool = False, as_json: Annotated[bo
     rate
         Messages per second.
     keep
-        Keep the stores and logs.
+        Keep the data directories and logs.
     as_json
         Print the result as one JSON object. Progress goes to standard error.
     """
@@ -105,7 +105,7 @@ def run_demo(shape: ClusterShape, story: Callable[[Path, float, Any], FailoverDe
         if not keep and not show.get("lost"):
             shutil.rmtree(folder, ignore_errors=True)
         else:
-            print(f"stores and logs are in {folder}", file=sys.stderr)
+            print(f"data directories and logs are in {folder}", file=sys.stderr)
     if received:
         return EXIT_INTERRUPTED if received[0] == signal.SIGINT else 0
     if as_json:

@@ -78,7 +78,7 @@ class ElectionDemo(FailoverDemo):
         self.applications = {"direct": PlainSender(self.supervisor.name_server), "proxy": PlainSender(self.address(RELAY))}
         for application in self.applications.values():
             nursery.start_soon(application.run, RemotingClient(RealHost(self.folder / "client"), nursery), self.stop)
-        self.say("two more producers behave like Java's with its defaults; one of them takes the proxy for its name server")
+        self.say("two more producers behave like Apache's Java client with its defaults; one of them uses the proxy as its name server")
         pauses = []
         for _ in range(KILLS):
             await trio.sleep(BETWEEN_S)

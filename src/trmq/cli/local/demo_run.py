@@ -96,7 +96,7 @@ class FailoverDemo:
 
     async def run(self) -> dict[str, Any]:
         """Start the cluster, run all phases, and return the account."""
-        self.say(f"{self.introduction()}; stores in {self.folder}")
+        self.say(f"{self.introduction()}; data in {self.folder}")
         async with self.supervisor.open():
             await self.start()
             async with (
@@ -185,7 +185,7 @@ class FailoverDemo:
         self.say(f"the consumer reads group a from its slave: first message {took} after the death")
         await trio.sleep(OUTAGE_S)
         pause = self.note("longest_send_pause", self.account.longest_pause(death - 1, self.seconds))
-        self.count(f"meanwhile (no acknowledgement came for {pause} at most)")
+        self.count(f"meanwhile (the longest pause between acknowledgements was {pause})")
 
     async def restart_master(self) -> None:
         """Restart the master, and wait until the producer and the consumer use it again."""

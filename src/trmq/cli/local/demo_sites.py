@@ -99,7 +99,7 @@ class SitesDemo(FailoverDemo):
         """Restart west as the standby site, and resend the messages that the forced switch has lost."""
         await self.start_site(WEST)
         await self.all_following()
-        self.say("west returns as the standby, and keeps the messages that only it had")
+        self.say("west returns as the standby, and keeps the messages that no other site has")
         await self.command("ha", "resend", "--all")
 
     async def kill_site(self, site: tuple[int, ...]) -> None:

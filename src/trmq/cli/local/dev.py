@@ -58,7 +58,7 @@ def dev(
 ) -> int:
     """Run a cluster on this machine until Ctrl-C: a process for the name server and for each broker, with a live table.
 
-    If you kill a process, the table shows it, and the process is restarted. The stores stay in the folder for the next run.
+    If you kill a process, the table shows it, and the process is restarted. The data is kept for the next run.
 
     Example: trmq dev
     Example: trmq dev --groups 2 --slaves 2 --role async_master
@@ -79,25 +79,25 @@ def dev(
     grpc_port
         Also run a proxy for the gRPC clients of RocketMQ 5 on this port, usually 8081.
     remoting_port
-        Also run a proxy that remoting clients take for their name server, so that they follow a new master. Usually 9900.
+        Also run a proxy that remoting clients use as their name server, for transparent failover. Usually 9900.
     console
         Also run the web console, at http://127.0.0.1:8080.
     console_port
         Like --console, on another port.
     console_allow_changes
-        Like --console; visitors may change topics, groups, offsets and masters without users.
+        Like --console; visitors may change topics, consumer groups, offsets and masters, even if the brokers have no users.
     console_allow_deletions
         Like --console-allow-changes; visitors may also purge and delete topics, and change their retention.
     console_read_only
-        Like --console; it refuses every change, also sending.
+        Like --console; the console refuses every change, also sending.
     folder
-        Stores and logs of all nodes. Default: ./trmq-dev, or ./trmq-dev-MODE if the master is elected.
+        Directory for the data and logs of all nodes. Default: ./trmq-dev, or ./trmq-dev-MODE if the master is elected.
     flush
         Answer a send before (async) or after (sync) it is on disk (flushDiskType). Applies to masters and slaves.
     restart
         Restart a node when it dies.
     set
-        Any other configuration key of the brokers, as KEY=VALUE; may be repeated.
+        Any other setting of the brokers, as KEY=VALUE; may be repeated.
     """
     shape = ClusterShape(groups, usual_slaves(mode) if slaves is None else slaves, role, flush, pairs_of(set), mode)
     if grpc_port is not None:
@@ -248,5 +248,5 @@ def hints(supervisor: Supervisor, folder: Path) -> list[str]:
         ),
         *(f"console   http://{member.node.address}" for name, member in supervisor.members.items() if name == "console"),
         f"try       {KILL} PID of any node; trmq ha status; trmq bench send",
-        f"stop      Ctrl-C; stores and logs are in {folder}/NODE",
+        f"stop      Ctrl-C; data and logs are in {folder}/NODE",
     ]

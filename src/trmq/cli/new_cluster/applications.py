@@ -19,27 +19,29 @@ from .common import FOLDER, Folder, Names, connected
 def add_application_cluster(
     name: str, /, *, send: Names = None, consume: Names = None, group: Names = None, folder: Folder = FOLDER
 ) -> int:
-    """Create a user who may use only these topics, create the topics, and write a folder for its application. Repeat it to allow more.
+    """Create a user who may use only the given topics, create these topics, and write a directory for the user's application.
+
+    Run the command again to allow more.
 
     Example: trmq cluster add-application billing --consume orders --send invoices
 
     Parameters
     ----------
     name
-        The name of the user and of its folder.
+        The name of the user and of its directory.
     send
-        A topic to which it may send; may be repeated. A name that ends with * allows all such topics, and creates none.
+        A topic to which the user may send; may be repeated. A name that ends with * allows all topics with that prefix, and creates none.
     consume
-        A topic that it may consume; may be repeated.
+        A topic that the user may consume; may be repeated.
     group
-        A consumer group that it may use; may be repeated. [default: its name]
+        A consumer group that the user may use; may be repeated. [default: the user's name]
     """
     topics = [*(send or ()), *(consume or ())]
     groups = group or ([name] if consume else [])
     rights = _rights(send or (), consume or (), groups)
     with open_folder(folder) as cluster:
         if not cluster.any_machine().authentication_enabled:
-            raise ConfigError("this cluster has no users: give each application the folder applications")
+            raise ConfigError("this cluster has no users: give each application the directory `applications`")
 
         async def work(mq: Client, report: Progress) -> None:
             await add_application(mq, cluster, name, rights)
@@ -53,7 +55,10 @@ def add_application_cluster(
     for what, names in ("send to", send), ("consume", consume), ("use the consumer groups", groups):
         if names:
             print(f"The user {name} may {what} {', '.join(names)}.")
-    print(f"\nNext, copy {cluster.top / name} to the application. Python reads its {CONF}. For other languages, run beside it:")
+    print(
+        f"\nNext, copy {cluster.top / name} to the application. trmq's Python client reads the {CONF} in it. For other languages, run a "
+        "sidecar proxy:"
+    )
     print(f"  trmq proxy -c {shlex.quote(f'{name}/{CONF}')}")
     return 0
 

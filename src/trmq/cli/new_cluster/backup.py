@@ -28,18 +28,18 @@ MACHINE_FILE = Path(HOME, CONF)
 
 
 def backup_cluster(target: Path, /, *, keep: int = 7, config: Annotated[Path, Parameter(name=["--config", "-c"])] = MACHINE_FILE) -> int:
-    """On any machine: back up all broker groups, with each message that was acknowledged before. The cluster keeps running.
+    """Back up all broker groups, with each message that was acknowledged before. Run this on any machine. The cluster keeps running.
 
     Example: trmq cluster backup /var/backups/trmq
 
     Parameters
     ----------
     target
-        A folder on another disk. Each backup is a new folder in it.
+        A directory on another disk. Each backup is a new directory in it.
     keep
-        How many backups of this machine stay there. The oldest are deleted when the new one is complete.
+        How many backups of this machine are kept in the target directory. The oldest are deleted when the new one is complete.
     config
-        The file of this machine.
+        The configuration file of this machine.
     """
     # These are imported late, because they need much of the log's code.
     from trmq.cluster_ops.upkeep.backups import Backups, fingerprint, note_success, wait_until_complete
@@ -49,7 +49,9 @@ def backup_cluster(target: Path, /, *, keep: int = 7, config: Annotated[Path, Pa
         raise ConfigError(f"--keep {keep} would delete the new backup: give 1 or more")
     machine = load_client(config, {}).config
     if not machine.is_machine:
-        raise ConfigError(f"{config} is not the file of a machine: run this command on one of {', '.join(machine.all_hosts) or 'them'}")
+        raise ConfigError(
+            f"{config} is not the configuration file of a machine: run this command on one of {', '.join(machine.all_hosts) or 'them'}"
+        )
     store = store_of(machine)
     log = str(log_inside(machine) or COMMIT_LOG)
     must_be_store(store, log)
@@ -71,5 +73,5 @@ def backup_cluster(target: Path, /, *, keep: int = 7, config: Annotated[Path, Pa
         for path in backups.keep_newest(keep, new):
             print(f"{path} is deleted, because --keep is {keep}")
     if secret:
-        print(f"A restore also needs your folder trmq-cluster, which has the brokers' secret (fingerprint {secret}).")
+        print(f"A restore also needs your cluster directory trmq-cluster, which has the brokers' secret (fingerprint {secret}).")
     return 0

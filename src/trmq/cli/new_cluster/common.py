@@ -19,7 +19,7 @@ from trmq.errors import ConfigError
 
 T = TypeVar("T")
 FOLDER = Path("trmq-cluster")
-Folder = Annotated[Path, Parameter(help="The folder of `trmq cluster init`.")]
+Folder = Annotated[Path, Parameter(help="The cluster directory, which `trmq cluster init` wrote.")]
 Names = Annotated[list[str] | None, Parameter(negative="", consume_multiple=False)]
 """An option that may be repeated."""
 

@@ -31,7 +31,7 @@ def init_cluster(
     tls: Switch = True,
     sync_flush: Switch = True,
 ) -> int:
-    """Write a folder for each machine of a new cluster, one for applications, and one for the operator. It overwrites nothing.
+    """Write a directory for each machine of a new cluster, one for applications, and one for the operator. It overwrites nothing.
 
     Example: trmq cluster init mq1 mq2 mq3
 
@@ -40,22 +40,24 @@ def init_cluster(
     machines
         Host names or IP addresses, by which applications and the other machines reach them.
     folder
-        Where the folders are written.
+        The cluster directory, in which the other directories are created.
     groups
         The number of broker groups. Each uses one core of each machine.
     extra_name
-        A further name or address for all certificates, such as a floating address; may be repeated.
+        An additional name or address for all certificates, such as a virtual IP; may be repeated.
     users
-        Brokers and the console need a user and a password. Name servers take changes only from the machines and the operator.
+        Brokers and the console need a user and a password. Name servers accept changes only from the machines and the operator.
     tls
         All connections use TLS, with certificates of a new CA.
     sync_flush
-        A send is acknowledged when a majority of the machines has it on the disk. So it outlasts a power cut of all machines.
+        A send is acknowledged when a majority of the machines has it on the disk. So the message survives a power cut of all machines.
     """
     if not 1 <= groups <= GROUPS_MAX:
         raise ConfigError(f"--groups {groups}: give a number from 1 to {GROUPS_MAX}")
     if extra_name and not tls:
-        raise ConfigError("--extra-name is a name in the certificates, and --no-tls makes none: leave one of the two out")
+        raise ConfigError(
+            "--extra-name is a name in the certificates, and --no-tls creates no certificates: give only one of the two options"
+        )
     if tls:
         check_cryptography()
     cluster = NewCluster(
@@ -79,7 +81,8 @@ def _machine_hosts(words: Sequence[str]) -> tuple[str, ...]:
     hosts = checked_hosts(words)
     if len(hosts) not in MACHINE_COUNTS:
         raise ConfigError(
-            f"a majority of the machines must outlast a failure, so name 3, 5 or 7 and not {len(hosts)}: trmq cluster init mq1 mq2 mq3"
+            f"a majority of the machines must survive a failure, so give 3, 5 or 7 machines and not {len(hosts)}: trmq cluster init mq1 "
+            "mq2 mq3"
         )
     check_hosts(hosts)
     return hosts
@@ -91,19 +94,23 @@ def _next_steps(cluster: NewCluster, config: BrokerConfig, folder: Path) -> list
     def path(*names: str) -> str:
         return shlex.quote(str(folder.joinpath(*names)))
 
-    lines = [f"Wrote {folder}. Keep it safe: each later change of the cluster needs it, and so does a restore.", ""]
+    lines = [f"Wrote {folder}. Keep this directory safe: you need it for each later change of the cluster, and for a restore.", ""]
     if is_loopback(cluster.hosts[0]):
         lines += ["Start each machine in a terminal of its own:"]
         lines += [f"  trmq serve -c {path(folder_name(host), CONF)}" for host in cluster.hosts]
     else:
         lines += ["Open these TCP ports on each machine, and only for:"]
         lines += port_lines(config)
-        lines += ["", "Run deploy/systemd/install as root on each machine. Then start them from here:", f"  {command_for(folder, 'roll')}"]
-        lines += ["", f"Without systemd, copy each machine's folder to it, and run `trmq serve -c FOLDER/{CONF}` there."]
+        lines += [
+            "",
+            "Run deploy/systemd/install as root on each machine. Then start the machines from here:",
+            f"  {command_for(folder, 'roll')}",
+        ]
+        lines += ["", f"Without systemd, copy each machine's directory to that machine, and run `trmq serve -c FOLDER/{CONF}` there."]
     lines += ["", "Then, here:", f"  echo hello | trmq produce orders -c {path(APPLICATIONS, CONF)}"]
     lines += [f"  trmq ha status -c {path(OPERATOR, CONF)}"]
     if not cluster.has_users:
-        lines += ["", "Without users, anybody who reaches these ports can read and delete all messages."]
+        lines += ["", "Without users, anybody who can connect to the cluster's ports can read and delete all messages."]
     if not cluster.has_tls:
         lines += ["", "Without TLS, anybody on the network can read messages and new passwords."]
     if not cluster.has_sync_flush:

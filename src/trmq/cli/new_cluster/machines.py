@@ -28,7 +28,7 @@ OWN_COMMANDS = {
 
 
 def configure_cluster(*settings: str, folder: Folder = FOLDER) -> int:
-    """Change settings in the files of all machines. `trmq cluster roll` then brings them to the machines.
+    """Change settings in the files of all machines. `trmq cluster roll` then copies these files to the machines.
 
     Example: trmq cluster configure fileReservedTime=168 autoCreateTopicEnable=false
     Example: trmq cluster configure brokerGroups=2
@@ -36,7 +36,7 @@ def configure_cluster(*settings: str, folder: Folder = FOLDER) -> int:
     Parameters
     ----------
     settings
-        KEY=VALUE, or KEY= to remove a key. `trmq config keys` lists them.
+        KEY=VALUE, or KEY= to remove a setting. `trmq config keys` lists the settings.
     """
     values = _values_of(settings)
     with open_folder(folder) as cluster:
@@ -48,7 +48,7 @@ def configure_cluster(*settings: str, folder: Folder = FOLDER) -> int:
         cluster.commit(files)
         lines = [f"The files of {', '.join(before.all_hosts)} have these settings now."]
         lines += [f"Warning: {warning}" for warning in loaded.warnings]
-        lines += [f"Warning: {key} has no effect in trmq." for key in loaded.unneeded if key in values]
+        lines += [f"Warning: the setting {key} has no effect in trmq." for key in loaded.unneeded if key in values]
         lines += _new_ports(before, loaded.config)
         lines += ["", "Next:", f"  {command_for(folder, 'roll')}"]
         for number in range(before.broker_groups + 1, loaded.config.broker_groups + 1):
@@ -62,7 +62,7 @@ def _values_of(settings: tuple[str, ...]) -> Values:
     for setting in settings or ("",):
         key, mark, value = (part.strip() for part in setting.partition("="))
         if not (key and mark):
-            raise ConfigError(f"{setting!r} is no setting: give KEY=VALUE, such as fileReservedTime=168, or KEY= to remove a key")
+            raise ConfigError(f"{setting!r} is not a setting: give KEY=VALUE, such as fileReservedTime=168, or KEY= to remove a setting")
         if key in OWN_COMMANDS:
             raise ConfigError(f"{key} cannot be changed in this way: {OWN_COMMANDS[key]}")
         values[key] = value or None
@@ -75,7 +75,7 @@ def add_command(cluster: ClusterFolder, group: str) -> str:
 
 
 def add_machine_cluster(*machines: str, standby: bool = False, folder: Folder = FOLDER) -> int:
-    """Write a folder with a certificate for each new machine, and list it in all files. `trmq cluster roll` then starts it.
+    """Write a directory with a certificate for each new machine, and add the machine to all files. `trmq cluster roll` then starts it.
 
     Example: trmq cluster add-machine mq4 mq5
     Example: trmq cluster add-machine west1 west2 west3 --standby
@@ -85,7 +85,7 @@ def add_machine_cluster(*machines: str, standby: bool = False, folder: Folder = 
     machines
         Host names or IP addresses, by which applications and the other machines reach them.
     standby
-        They belong to the standby site: they copy all messages, but have no vote until `trmq ha switch`.
+        The new machines belong to the standby site: they copy all messages, but have no vote until `trmq ha switch`.
     """
     if not (hosts := checked_hosts(machines)):
         raise ConfigError("name the new machines: trmq cluster add-machine mq4 mq5")
@@ -97,20 +97,20 @@ def add_machine_cluster(*machines: str, standby: bool = False, folder: Folder = 
         after = cluster.any_machine()
         lines = [*_describe(after), "", "Open these TCP ports on each machine, also for the new ones, and only for:", *port_lines(after)]
         lines += ["", f"Run deploy/systemd/install as root on {', '.join(hosts)}. Then, here:", f"  {command_for(folder, 'roll')}"]
-        lines += ["", f"Only after the roll, give the applications their files, which list the new machines: {_client_paths(cluster)}"]
+        lines += ["", f"Only after the roll, give the applications their files, which now list the new machines: {_client_paths(cluster)}"]
     print("\n".join(lines))
     return 0
 
 
 def remove_machine_cluster(*machines: str, folder: Folder = FOLDER) -> int:
-    """Take machines out of all files. `trmq cluster roll` then takes their vote away, and stops them.
+    """Remove machines from all files. `trmq cluster roll` then removes them from the voters, and stops them.
 
     Example: trmq cluster remove-machine mq4 mq5
 
     Parameters
     ----------
     machines
-        As the files name them. They may run, or be lost.
+        The machines, by their names in the files. They may be running or lost.
     """
     if not (hosts := checked_hosts(machines)):
         raise ConfigError("name the machines to remove: trmq cluster remove-machine mq4 mq5")
@@ -118,7 +118,7 @@ def remove_machine_cluster(*machines: str, folder: Folder = FOLDER) -> int:
         remove_machines(cluster, hosts)
         lines = [*_describe(cluster.any_machine()), "", "Next:", f"  {command_for(folder, 'roll')}"]
         lines += ["", f"Give the applications their files, which no longer list {', '.join(hosts)}: {_client_paths(cluster)}"]
-        lines += ["An application that knows none of the remaining machines needs its file before the roll."]
+        lines += ["An application that knows none of the remaining machines needs its new file before the roll."]
     print("\n".join(lines))
     return 0
 
@@ -130,10 +130,10 @@ def _describe(config: BrokerConfig) -> list[str]:
     if config.standby_hosts:
         lines += [f"The standby site has {', '.join(config.standby_hosts)}."]
     if len(voters) % 2 == 0:
-        lines += [f"Warning: {len(voters)} machines survive no more failures than {len(voters) - 1}, so an odd number is better."]
+        lines += [f"Warning: {len(voters)} machines tolerate no more failures than {len(voters) - 1} machines, so an odd number is better."]
         lines += ["To replace a machine, run both add-machine and remove-machine before the roll."]
     if 0 < len(config.standby_hosts) < 3:
-        lines += ["Warning: after a switch to fewer than three standbys, the loss of one of them stops all sends."]
+        lines += ["Warning: after a switch to a standby site with fewer than three machines, the loss of one of them stops all sends."]
     return lines
 
 

@@ -15,7 +15,7 @@ from .common import FOLDER, Folder, command_for, connected
 
 
 def change_password_cluster(user: str, /, *, folder: Folder = FOLDER) -> int:
-    """Give a user a new random password, and write it into its folder. The old one stays valid for now.
+    """Give a user a new random password, and write it into the user's directory. The old password stays valid for now.
 
     Example: trmq cluster change-password app
     Example: trmq cluster change-password root
@@ -23,7 +23,7 @@ def change_password_cluster(user: str, /, *, folder: Folder = FOLDER) -> int:
     Parameters
     ----------
     user
-        The operator's user, or that of an application's folder.
+        The operator's user, or the user of an application.
     """
     with open_folder(folder) as cluster:
         operator = cluster.any_machine().first_user
@@ -36,18 +36,21 @@ def change_password_cluster(user: str, /, *, folder: Folder = FOLDER) -> int:
             _change_for_application(cluster, user)
         else:
             known = dict.fromkeys([operator.access_key, *(config.access_key for config in cluster.applications().values())])
-            raise ConfigError(f"no folder has the user {user}: name one of {', '.join(known)}, or use `trmq user update {user} --password`")
+            raise ConfigError(
+                f"no application or operator in the cluster directory has the user {user}: give one of {', '.join(known)}, or use `trmq "
+                f"user update {user} --password`"
+            )
     return 0
 
 
 def _change_for_application(cluster: ClusterFolder, user: str) -> None:
     operator_file = cluster.top / OPERATOR / CONF
     if connected(operator_file, lambda mq, _: change_password(mq, cluster, user)):
-        print(f"{user} has a new password. The old one is valid too, until you end it.")
+        print(f"{user} has a new password. The old one is valid too, until you revoke it.")
     else:
         print(f"Nothing was changed: {user} has two passwords already, so finish that change first.")
     files = ", ".join(str(cluster.top / name / CONF) for name in folders_of(cluster, user))
-    print(f"\nNext, give the applications {files}, and restart them. Then end the old password:")
+    print(f"\nNext, give the applications {files}, and restart them. Then revoke the old password:")
     print(f"  trmq user update {user} --drop-old -c {shlex.quote(str(operator_file))}")
 
 
@@ -55,10 +58,14 @@ def change_secret_cluster(*, folder: Folder = FOLDER) -> int:
     """Give the brokers a new random secret. They sign their requests to each other with it, and encrypt the stored passwords."""
     with open_folder(folder) as cluster:
         begin_secret_change(cluster)
-    _say_next(folder, "The machines' files have a new secret. The folder keeps the old one, which older backups need.", rounds=3)
+    _say_next(
+        folder,
+        "The machines' files have a new secret. The cluster directory keeps the old secret, because you need it to restore older backups.",
+        rounds=3,
+    )
     return 0
 
 
 def _say_next(folder: Path, done: str, *, rounds: int) -> None:
-    print(f"{done}\n\nNext, roll it out. That takes {rounds} rounds of restarts, and ends the old value:")
+    print(f"{done}\n\nNext, roll it out. That takes {rounds} rounds of restarts, after which the old value is no longer valid:")
     print(f"  {command_for(folder, 'roll')}")

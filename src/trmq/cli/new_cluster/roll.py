@@ -31,7 +31,9 @@ Ssh = Annotated[
     str,
     Parameter(
         env_var="TRMQ_SSH",
-        help="Your command that runs a program as root on a machine, such as 'ssh admin@{machine} sudo'. It gets the words sh -s.",
+        help=(
+            "Your command that runs a program as root on a machine, such as 'ssh admin@{machine} sudo'. trmq appends the arguments `sh -s`."
+        ),
     ),
 ]
 
@@ -47,9 +49,10 @@ def roll_cluster(
     ssh: Ssh = SSH,
     folder: Folder = FOLDER,
 ) -> int:
-    """Copy each machine's folder to it, start it if it is stopped, and restart it if its file has changed.
+    """Copy each machine's directory to that machine. Start the machine if it is stopped, and restart it if its configuration has changed.
 
-    It restarts one machine at a time, when the cluster can spare it, and stops at the first failure. Repeat it to go on.
+    The command restarts one machine at a time, when the cluster can work without that machine. It stops at the first failure.
+    Run it again to continue.
 
     Example: trmq cluster roll
     Example: trmq cluster roll --run trmq/deploy/systemd/install
@@ -57,17 +60,17 @@ def roll_cluster(
     Parameters
     ----------
     machines
-        Only these. Removed machines are then not stopped, and a change of a secret does not go on.
+        Roll only these machines. Removed machines are then not stopped, and a change of a secret does not continue.
     run
-        A shell command for each machine, such as an upgrade. It runs as root in the home folder, while trmq is stopped there.
+        A shell command for each machine, such as an upgrade. It runs as root in the home directory, while trmq is stopped there.
     restart
         Also restart the machines whose file has not changed.
     now
-        Do not wait until the cluster can spare a machine. Sends may fail. It is for a cluster that only the new files can mend.
+        Do not wait until the cluster can work without a machine. Sends may fail. Use it if only the new files can repair the cluster.
     overwrite
-        Also replace files that another copy of the cluster's folder has rolled out.
+        Also replace files that another copy of the cluster directory has rolled out.
     start_empty
-        Start the cluster although all its stores are gone. It then has no messages and no users of applications.
+        Start the cluster although all its data directories are lost. It then has no messages and no users of applications.
     dry_run
         Print what the next round would do, and change nothing.
     """
@@ -105,13 +108,13 @@ def _roll(cluster: ClusterFolder, remote: Remote, options: RollOptions) -> None:
         if rounds.OF_PASSWORD in ended:
             print(f"The operator's password has changed. Give your colleagues the new {cluster.top}.")
         if rounds.OF_SECRET in ended:
-            print("The brokers' secret has changed. Take a new backup, and renew your copy of the cluster's folder.")
+            print("The brokers' secret has changed. Take a new backup, and update your copy of the cluster directory.")
         if not going_on:
             break
         print(f"The next round changes {' and '.join(going_on)}.", flush=True)
         options = attrs.evolve(options, command=None, restarts_all=False)
     if not options.is_dry_run:
-        print(f"{'The named' if options.only else 'All'} machines run their files, and have caught up.")
+        print(f"{'The named' if options.only else 'All'} machines run with their current files, and have caught up.")
     for name in cluster.notes.changes:
         print(f"The change of {name} needs a roll of all machines.")
     if not (options.is_dry_run or options.only):
@@ -125,12 +128,16 @@ def _finish_restore(cluster: ClusterFolder) -> None:
     if (restore := cluster.notes.restore) is None:
         return
     config = cluster.any_machine()
-    lines = [f"The cluster has the state of {when(restore.began_ms)}. Repeat your later changes of topics, users and rights."]
+    lines = [
+        f"The cluster is restored to the state of {when(restore.began_ms)}. Repeat your later changes of topics, users and permissions."
+    ]
     if config.authentication_enabled:
         lines += connected(cluster.top / OPERATOR / CONF, lambda mq, _: mend_restored_users(mq, cluster, restore.began_ms))
     if now_ms() - restore.began_ms > config.file_reserved_time * HOUR_MS:
-        lines += [f"Warning: its messages are older than fileReservedTime={config.file_reserved_time} hours, and may be deleted soon."]
-    lines += [f"A new machine takes no backups. Run on one of them: systemctl enable --now {TIMER}"]
+        lines += [
+            f"Warning: the restored messages are older than fileReservedTime={config.file_reserved_time} hours, and may be deleted soon."
+        ]
+    lines += [f"Backups are not scheduled on a new machine. Run this on one machine: systemctl enable --now {TIMER}"]
     cluster.notes.restore = None
     cluster.commit()
     print("\n".join(lines))
@@ -153,16 +160,16 @@ def _round(cluster: ClusterFolder, remote: Remote, options: RollOptions) -> list
 
 
 def restore_cluster(backup: str, /, *, secret_from: Path | None = None, ssh: Ssh = SSH, folder: Folder = FOLDER) -> int:
-    """Start all machines from a backup. They must be stopped, and their stores empty. All that came after the backup is lost.
+    """Start all machines from a backup. They must be stopped, and their data directories empty. All newer data is lost.
 
     Example: trmq cluster restore mq1:/var/backups/trmq/mq1-20270108-031500
 
     Parameters
     ----------
     backup
-        A machine, and the path at which it has a folder of `trmq cluster backup`.
+        MACHINE:PATH of a directory that `trmq cluster backup` wrote.
     secret_from
-        A machine's trmq.conf from the time of the backup, if the cluster's folder does not remember that secret of the brokers.
+        A machine's trmq.conf from the time of the backup, if the cluster directory lacks the brokers' secret of that time.
     """
     from trmq.cluster_ops.upkeep.restore import restore_store  # imported late, because it needs much of the log's code
 

@@ -48,8 +48,8 @@ def fitted(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
     # trmq's default store is not Apache's. A user who replaces Apache's broker would otherwise see an empty broker, and no reason.
     if not loaded.config.store_path_root_dir and _is_store(folder_of(Path(APACHE_STORE))):
         warning = (
-            f"{APACHE_STORE} has the store of an Apache broker, but this broker uses {store_of(loaded.config)}: "
-            f"to serve its messages, stop that broker and give --store {APACHE_STORE}"
+            f"{APACHE_STORE} contains the data of an Apache broker, but this broker uses {store_of(loaded.config)}: to serve its "
+            f"messages, stop the Apache broker and give --store {APACHE_STORE}"
         )
         loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
     return loaded
@@ -59,7 +59,9 @@ def serve_settings(options: Namespace) -> Loaded[BrokerConfig]:
     """Load the configuration of `trmq serve`, and check its certificate unless a supervisor runs this broker. Raises `ConfigError`."""
     loaded = broker_settings(options.config, options.flags)
     if loaded.config.is_client_file:
-        raise ConfigError("a file without machineName is for clients and `trmq proxy`: give `trmq serve` the file of this machine")
+        raise ConfigError(
+            "a file without machineName is for clients and `trmq proxy`: give `trmq serve` the configuration file of this machine"
+        )
     return loaded if options.supervised else with_certificate_checked(loaded)
 
 
@@ -91,8 +93,8 @@ def _with_old_sizes(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
         else:
             counts = _queues_need_size(config, with_small_files(without).config.mapped_file_size_consume_queue)
         if counts:
-            harm = "Apache ignores it, and could not open this store with this file"
-            warning = f"{setting.origin}: {setting.key} counts here, but {harm}: write {key} on all brokers, or on none"
+            harm = "Apache's broker ignores that spelling, and could not open this data directory with this file"
+            warning = f"{setting.origin}: {setting.key} takes effect in trmq, but {harm}: write {key} on all brokers, or on none"
             loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
         else:
             loaded = without
@@ -150,16 +152,16 @@ def log_elsewhere(config: BrokerConfig) -> Path | None:
     if log_inside(config) is not None:
         return None
     if store.resolve().is_relative_to(log.resolve()):
-        raise ConfigError(f"storePathCommitLog={log} contains the store {store}: give the commit log a folder of its own")
+        raise ConfigError(f"storePathCommitLog={log} contains the data directory {store}: give the commit log a directory of its own")
     if (link := store / COMMIT_LOG).resolve() == log.resolve():
         return log
     if log_files(link):
-        remedy = "remove the key, or move the log with `trmq store backup` and `trmq store restore --commit-log`"
-        raise ConfigError(f"storePathCommitLog is {log}, but {link.resolve()} has this store's log: {remedy}")
+        remedy = "remove the setting, or move the log with `trmq store backup` and `trmq store restore --commit-log`"
+        raise ConfigError(f"storePathCommitLog is {log}, but {link.resolve()} contains the commit log of this data directory: {remedy}")
     # The log lies in another broker's store, or it has records although no broker has ever run on this store.
     if _was_opened(log.parent) or (log_files(log) and not _was_opened(store)):
-        remedy = f"give each broker its own folder; if it is this broker's, run `ln -s {log} {link}`"
-        raise ConfigError(f"storePathCommitLog={log} seems to be the log of another store than {store}: {remedy}")
+        remedy = f"give each broker its own directory; if the log belongs to this broker, run `ln -s {log} {link}`"
+        raise ConfigError(f"storePathCommitLog={log} seems to be the log of another data directory than {store}: {remedy}")
     return log
 
 

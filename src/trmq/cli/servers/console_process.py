@@ -61,7 +61,7 @@ def _changed(member: NodeProcess) -> None:
     if member.state == "up":
         logger.info("the console is up, process %s", member.pid)
     elif member.state == "down":
-        logger.warning("the console has ended (%s) and is started again", member.ended)
+        logger.warning("the console has exited (%s) and is being restarted", member.ended)
 
 
 class _Lines:

@@ -103,8 +103,8 @@ def refuse_port_conflicts(config: BrokerConfig, count: int, namesrv_port: int | 
     for what, (host, port) in uses:
         if port > 0 and (other := taken.setdefault((host, port), what)) != what:
             raise ConfigError(
-                f"port {port} would be both {other} and {what}, because each group's ports are {PORT_STEP} higher than the last one's: "
-                "move the two further apart, or give fewer --groups"
+                f"port {port} would be both {other} and {what}, because each group's ports are {PORT_STEP} higher than those of the "
+                "previous group: choose ports that are further apart, or give fewer --groups"
             )
 
 

@@ -58,7 +58,7 @@ class Outcome:
         elif code > 0 and not member.came_up and not self.has_started and name not in self.dispensable:
             self._fail(f"{title} cannot start: {cause}", code)
         else:
-            logger.warning("the %s has ended (%s) and is started again", kind, cause, extra={"group": name})
+            logger.warning("the %s has exited (%s) and is being restarted", kind, cause, extra={"group": name})
 
     def _fail(self, sentence: str, code: int) -> None:
         self._failure = self._failure or (sentence, code if code > 0 else EXIT_FAILED)

@@ -29,13 +29,15 @@ def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | Non
     config = loaded.config
     if config.is_machine:
         if port is not None:
-            raise ConfigError("all machines need one port for their name servers: set machineNamesrvPort in all files, not --namesrv-port")
+            raise ConfigError(
+                "all machines need the same port for their name servers: set machineNamesrvPort in all files, not --namesrv-port"
+            )
         return config.machine_namesrv_port
     if config.namesrv_addr:
         if port is not None:
             raise ConfigError(
-                f"--namesrv-port starts a name server here, but {config.namesrv_addr} is named "
-                f"({loaded.origins['namesrvAddr']}): leave one of the two out"
+                f"--namesrv-port starts a name server here, but {config.namesrv_addr} is configured as the name server "
+                f"({loaded.origins['namesrvAddr']}): remove one of the two"
             )
         return None
     if config.elects:
@@ -43,7 +45,9 @@ def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | Non
     if config.broker_role != "SLAVE":
         return DEFAULT_NAMESRV_PORT if port is None else port
     if port is not None:
-        raise ConfigError(f"--namesrv-port {port}: a slave runs no name server, it needs its master's: give --namesrv instead")
+        raise ConfigError(
+            f"--namesrv-port {port}: a slave runs no name server, and needs the name servers of its master: give --namesrv instead"
+        )
     if not config.ha_master_address:
         raise ConfigError(
             "a slave (brokerRole=SLAVE) has to find its master: give --namesrv with the name servers the master registers at, "

@@ -23,7 +23,10 @@ def own_relay(host: Host, config: BrokerConfig, budget: Budget[Any], *, with_own
     """Build the proxy for remoting clients, or return None if it has no port. Raises `ConfigError`."""
     if config.remoting_listen_port < 0:
         if config.remoting_access_addr:
-            raise ConfigError("--advertise (remotingAccessAddr) is the outer address of a port for remoting clients: give --remoting-port")
+            raise ConfigError(
+                "--advertise (remotingAccessAddr) is the external address of the port for remoting clients, but that port is not set: "
+                "give --remoting-port"
+            )
         return None
     from trmq.relay import Relay
     from trmq.relay.one_port import OnePortRelay

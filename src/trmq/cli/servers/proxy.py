@@ -49,7 +49,7 @@ def _load(options: Namespace) -> Loaded[BrokerConfig]:
     """Load the proxy's configuration from its file, the environment and the flags. Raises `ConfigError`."""
     text, file = text_of(options.config, "broker.conf")
     if text.lstrip().startswith("{"):
-        raise ConfigError(f"{file} is JSON, but the proxy reads a broker.conf: write its keys as lines, such as grpcServerPort=8081")
+        raise ConfigError(f"{file} is JSON, but the proxy reads a broker.conf: write the settings as lines, such as grpcServerPort=8081")
     return load_broker(text, file, environment=os.environ, flags=options.flags)
 
 
@@ -150,13 +150,13 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
         except ConfigError as error:
             if logged != str(error):
                 logged = str(error)
-                logger.warning("the proxy keeps its password: %s", error)
+                logger.warning("the proxy continues to use its current password: %s", error)
             continue
         if found != user:
             user = found
             logged = ""
             await grpc.change_password(user.secret_key)
-            logger.info("the proxy signs with the new password of %s", user.access_key)
+            logger.info("the proxy now signs its requests with the new password of %s", user.access_key)
 
 
 def _grpc_server(host: Host, config: BrokerConfig, budget: Budget[Any]) -> Proxy | None:

@@ -45,7 +45,7 @@ def run_workers(config: BrokerConfig, options: Namespace, count: int) -> int:
     if sys.platform == "win32":
         raise ConfigError("--workers needs Unix sockets, which Windows lacks: leave it out, and run several proxies behind a balancer")
     if (file := options.config) is not None and (not file.is_file() or file.parent in (Path("/dev"), Path("/dev/fd"))):
-        raise ConfigError(f"each worker of --workers reads {file} at its start, so it must be a regular file: save it as one")
+        raise ConfigError(f"each worker of --workers reads {file} at its start, so it must be a regular file: save it to disk")
     workers = Workers(config, options, count)
     code = run_until_signal(workers.run, options)
     return workers.outcome.finish(code)

@@ -80,7 +80,7 @@ async def _watch_input(stop: trio.Event, on_input: Input) -> None:
 
 def _exit_now(reason: str, code: int) -> NoReturn:
     """End the process as `kill -9` would. Cancelling is not enough: an orderly stop is shielded, and a sync cannot be cancelled."""
-    logger.warning("%s: ending at once", reason)
+    logger.warning("%s: exiting immediately", reason)
     logging.shutdown()
     os._exit(code)
 
@@ -110,6 +110,10 @@ def grpc_line(address: tuple[str, int]) -> str:
 
 def report_keys(loaded: Loaded[Any]) -> None:
     """Print the keys that have no effect, and the likely mistakes. Raises `ConfigError` for a missing extra."""
-    unneeded = [f"these keys are known but not needed and have no effect: {', '.join(loaded.unneeded)}"] if loaded.unneeded else []
+    unneeded = (
+        [f"trmq knows these settings but does not need them, so they have no effect: {', '.join(loaded.unneeded)}"]
+        if loaded.unneeded
+        else []
+    )
     for line in (*unneeded, *loaded.warnings, *exporter_warnings(loaded.config)):
         print(f"trmq: {line}", file=sys.stderr, flush=True)

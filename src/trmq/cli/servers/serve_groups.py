@@ -83,12 +83,12 @@ def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: in
     """Raise `ConfigError` if the configuration file or the place of the commit log does not suit `--groups`."""
     config = loaded.config
     if options.config is not None and (not options.config.is_file() or options.config.is_relative_to("/dev/fd")):
-        raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it as one")
+        raise ConfigError(f"each broker of --groups reads {options.config} at its start, so it must be a regular file: save it to disk")
     log = log_of(config)
     others = store_of(config) / GROUPS
     # The operator has put group 1's log outside the store. The further groups would silently write their logs to the store's disk.
     if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
-        raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that folder, or link it to a disk")
+        raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that directory, or link it to a disk")
 
 
 def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesrv: str | None) -> list[NodePlan]:

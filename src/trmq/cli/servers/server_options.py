@@ -52,23 +52,23 @@ WITHOUT_NAMESRV = "without-namesrv"
 
 BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
 METRICS = Option(
-    "--metrics-port PORT", "Serve /metrics and the probes /healthz, /readyz and /master here, usually 5557.", "metricsPort", int
+    "--metrics-port PORT", "Serve /metrics and the probes /healthz, /readyz and /master on this port, usually 5557.", "metricsPort", int
 )
 RELAY = (
     Option(
         "--remoting-port PORT",
-        "Port that remoting clients take for their name server, so that they follow a new master; usually 9900.",
+        "Port that remoting clients use as their name server, for transparent failover; usually 9900.",
         "remotingListenPort",
         int,
     ),
     Option(
         "--advertise HOST[:PORT]",
-        "Where clients reach that port, behind NAT or a balancer. Default: its own address.",
+        "The address at which clients reach --remoting-port, behind NAT or a load balancer. Default: the port's own address.",
         "remotingAccessAddr",
     ),
     Option(
         "--send-timeout-ms MS",
-        "The producers' shortest send timeout. A send waits nearly so long for a new master. Default: 3000.",
+        "The producers' shortest send timeout. The proxy holds a send for almost this long while it waits for a new master. Default: 3000.",
         "clientSendTimeoutMs",
     ),
 )
@@ -80,44 +80,51 @@ COMMON = (
 )
 SERVERS = {
     "serve": (
-        Option("--config -c FILE", "A machine's file of `trmq cluster init`, or an Apache broker.conf, unchanged.", type=Path),
+        Option("--config -c FILE", "A machine's trmq.conf from `trmq cluster init`, or an Apache broker.conf, unchanged.", type=Path),
         Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: start one in this process.", "namesrvAddr"),
-        Option("--store FOLDER", f"Folder of the store. Default: {DEFAULT_STORE}.", "storePathRootDir", Path),
-        Option("--definitions FILE", "Topics, groups and users that a master creates or changes at its start.", "definitionsFile", Path),
+        Option("--store FOLDER", f"The data directory. Default: {DEFAULT_STORE}.", "storePathRootDir", Path),
+        Option(
+            "--definitions FILE",
+            "A file with the topics, consumer groups and users that a master creates or changes at its start.",
+            "definitionsFile",
+            Path,
+        ),
         Option("--groups N", "Run N broker groups, each in a process of its own, to use N cores. auto: one for each core."),
         Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLE_WORDS),
         Option("--flush", "Answer a send before (async) or after (sync) it is on disk.", "flushDiskType", choices=FLUSHES),
-        Option("--listen-port PORT", "Port for clients. Default: 10911; 0 takes a free one.", "listenPort", int),
-        Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 takes a free one.", type=int),
-        Option("--grpc-port PORT", "Port for the gRPC clients of RocketMQ 5, usually 8081; 0 takes a free one.", "grpcServerPort", int),
+        Option("--listen-port PORT", "Port for clients. Default: 10911; 0 picks a free port.", "listenPort", int),
+        Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 picks a free port.", type=int),
+        Option("--grpc-port PORT", "Port for the gRPC clients of RocketMQ 5, usually 8081; 0 picks a free port.", "grpcServerPort", int),
         *RELAY,
         Option("--broker-name NAME", "Name of the broker group: the same for a master and its slaves.", "brokerName"),
         Option("--broker-id ID", "0 for the master, 1 or more for a slave.", "brokerId", int),
         Option(
             "--controller ADDRESSES",
-            "A controller elects the master: host:port;host:port.",
+            "The controller nodes that elect the master: host:port;host:port.",
             "controllerAddr",
             enables="enableControllerMode",
         ),
         Option(
             "--voters LIST",
-            "The group votes for its master: n0-host:port;n1-host:port;n2-host:port.",
+            "The brokers that elect their master among themselves (Raft mode): n0-host:port;n1-host:port;n2-host:port.",
             "dLegerPeers",
             enables="enableDLegerCommitLog",
         ),
         Option("--standbys LIST", "The brokers of a standby site, in the form of --voters. Give each broker both lists.", "standbyPeers"),
         Option("--voter ID", "This broker's id in --voters or --standbys, such as n0.", "dLegerSelfId", enables="enableDLegerCommitLog"),
         Option("--console", "Also serve the web console, on loopback, in a process of its own.", type=bool),
-        Option("--console-port PORT", "Like --console, on another port than 8080; 0 takes a free one.", type=int),
+        Option("--console-port PORT", "Like --console, on another port than 8080; 0 picks a free port.", type=int),
         Option(
-            "--console-allow-changes", "Like --console; visitors may change topics, groups, offsets and masters without users.", type=bool
+            "--console-allow-changes",
+            "Like --console; visitors may change topics, consumer groups, offsets and masters, even if the brokers have no users.",
+            type=bool,
         ),
         Option(
             "--console-allow-deletions",
             "Like --console-allow-changes; visitors may also purge and delete topics, and change their retention.",
             type=bool,
         ),
-        Option("--console-read-only", "Like --console; it refuses every change, also sending.", type=bool),
+        Option("--console-read-only", "Like --console; the console refuses every change, also sending.", type=bool),
         Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
         BIND,
         METRICS,
@@ -125,8 +132,8 @@ SERVERS = {
     ),
     "namesrv": (
         Option("--config -c FILE", "An Apache namesrv.conf, unchanged.", type=Path),
-        Option("--listen-port -p PORT", "Port for clients and brokers. Default: 9876; 0 takes a free one.", "listenPort", int),
-        Option("--store FOLDER", "Folder for the KV configuration. Default: ~/.trmq/namesrv.", type=Path),
+        Option("--listen-port -p PORT", "Port for clients and brokers. Default: 9876; 0 picks a free port.", "listenPort", int),
+        Option("--store FOLDER", "Directory for the KV configuration. Default: ~/.trmq/namesrv.", type=Path),
         BIND,
         METRICS,
         *COMMON,
@@ -134,9 +141,13 @@ SERVERS = {
     "controller": (
         Option("--config -c FILE", "An Apache controller.conf, unchanged.", type=Path),
         Option("--peers LIST", "All controllers as id-host:port;id-host:port. Default: n0-127.0.0.1:9878.", "controllerDLegerPeers"),
-        Option("--id ID", "This controller's id in the list. Default: n0.", "controllerDLegerSelfId"),
-        Option("--store FOLDER", "Folder of its log. Default: ~/.trmq/controller.", "controllerStorePath", Path),
-        Option("--bind ADDRESS", "Address to listen on. Default: its own in the list.", "controllerBindAddress"),
+        Option("--id ID", "This controller's id in the list of all controllers. Default: n0.", "controllerDLegerSelfId"),
+        Option("--store FOLDER", "Directory of the controller's log. Default: ~/.trmq/controller.", "controllerStorePath", Path),
+        Option(
+            "--bind ADDRESS",
+            "Address to listen on. Default: this controller's address in the list of all controllers.",
+            "controllerBindAddress",
+        ),
         METRICS,
         *COMMON,
     ),
@@ -145,7 +156,7 @@ SERVERS = {
         Option("--namesrv -n ADDRESSES", "Name servers of the cluster as host:port;host:port.", "namesrvAddr"),
         Option(
             "--grpc-port --port -p PORT",
-            "Port for gRPC clients; 0 takes a free one. Default: 8081, or none with --remoting-port.",
+            "Port for gRPC clients; 0 picks a free port. Default: 8081, or none with --remoting-port.",
             "grpcServerPort",
             int,
         ),
@@ -157,12 +168,21 @@ SERVERS = {
         *COMMON,
     ),
     "console": (
-        Option("--config -c FILE", "The cluster's trmq.conf, for its machines, user and TLS. Default: TRMQ_CONFIG.", type=Path),
-        Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: NAMESRV_ADDR, or 127.0.0.1:9876."),
-        Option("--console-port --port -p PORT", "Port for browsers. Default: 8080; 0 takes a free one.", type=int),
-        Option("--allow-host NAMES", "Host names by which browsers reach it, separated by commas. localhost and IP addresses always work."),
         Option(
-            "--allow-changes", "Let visitors change topics, groups, offsets and masters, although the brokers have no users.", type=bool
+            "--config -c FILE",
+            "The cluster's trmq.conf, which gives the machines, the user and the TLS settings. Default: TRMQ_CONFIG.",
+            type=Path,
+        ),
+        Option("--namesrv -n ADDRESSES", "Name servers as host:port;host:port. Default: NAMESRV_ADDR, or 127.0.0.1:9876."),
+        Option("--console-port --port -p PORT", "Port for browsers. Default: 8080; 0 picks a free port.", type=int),
+        Option(
+            "--allow-host NAMES",
+            "Host names by which browsers reach the console, separated by commas. localhost and IP addresses always work.",
+        ),
+        Option(
+            "--allow-changes",
+            "Let visitors change topics, consumer groups, offsets and masters, although the brokers have no users.",
+            type=bool,
         ),
         Option(
             "--allow-deletions", "Like --allow-changes; visitors may also purge and delete topics, and change their retention.", type=bool
@@ -173,9 +193,9 @@ SERVERS = {
         *COMMON,
     ),
     "testserver": (
-        Option("--grpc-port PORT", "Serve gRPC too, and print that address as a second line; 0 takes a free port.", "grpcServerPort", int),
+        Option("--grpc-port PORT", "Serve gRPC too, and print that address as a second line; 0 picks a free port.", "grpcServerPort", int),
         Option("--topics LIST", "Topics to create, as NAME or NAME:QUEUES, separated by commas. A first send creates a topic too."),
-        Option("--parent PID", "End with this process. Default: the one that started this command.", type=int),
+        Option("--parent PID", "Stop when the process with this id ends. Default: the process that started this command.", type=int),
         *(option._replace(help=option.help.replace("Default: info", "Default: warning")) for option in COMMON),
     ),
 }
@@ -185,7 +205,7 @@ APACHE_OPTIONS = {
         "--enable-proxy": "give `trmq serve` --grpc-port 8081 --remoting-port 8080",
         "--namesrvAddr": "give --namesrv",
         "--configFile -bc --brokerConfigPath": "give --config",
-        "-pc --proxyConfigPath": "give --grpc-port and --remoting-port, and the file's other keys with --set",
+        "-pc --proxyConfigPath": "give --grpc-port and --remoting-port, and the file's other settings with --set",
         "-pm --proxyMode": "run `trmq proxy` for the mode cluster, and `trmq serve --grpc-port 8081` for local",
         "-p --printConfigItem -m --printImportantConfig": "run `trmq config show`",
     }.items()
@@ -202,7 +222,7 @@ EXAMPLES = {
   trmq serve -c mq/trmq.conf
   trmq serve -c broker.conf -n 127.0.0.1:9876
 
-beside `trmq namesrv`, and `export NAMESRV_ADDR=127.0.0.1:9876`:
+with `trmq namesrv` running, and after `export NAMESRV_ADDR=127.0.0.1:9876`:
   trmq serve --broker-name a --bind 127.0.0.3 --store ./a3 --role sync_master
   trmq serve --broker-name a --bind 127.0.0.4 --store ./a4 --role slave --broker-id 1
   trmq serve --broker-name b --bind 127.0.0.5 --store ./b5 --controller 127.0.0.1:9878
@@ -265,7 +285,7 @@ class _Parser(ArgumentParser):
             self.set_defaults(set=None)
             self.add_argument("--namesrv-certificate-name", help=SUPPRESS)
         else:
-            self.add_argument("--set", action="append", metavar="KEY=VALUE", help="Any other configuration key; may be repeated.")
+            self.add_argument("--set", action="append", metavar="KEY=VALUE", help="Any other setting; may be repeated.")
         if command == "serve":
             self.add_argument("--supervised", choices=(WITH_NAMESRV, WITHOUT_NAMESRV), help=SUPPRESS)
         if command == "proxy":  # `--workers` gives each worker the descriptor of its `SharedPorts`
@@ -282,8 +302,8 @@ class _Parser(ArgumentParser):
         from difflib import get_close_matches
 
         if remedy := APACHE_OPTIONS.get(name := word.partition("=")[0]):
-            self.error(f"{self.prog} does not take Apache's option {name!r}: {remedy}")
+            self.error(f"{self.prog} does not accept Apache's option {name!r}: {remedy}")
         if name != word and not word.startswith("-") and self.prog != "trmq console":
-            self.error(f"{self.prog} does not take {word!r}: write --set before it")
+            self.error(f"{self.prog} does not accept {word!r}: write --set before it")
         near = get_close_matches(word, [option.names[0] for option in self._options], 1)
-        self.error(f"{self.prog} does not take {word!r}" + (f" (did you mean {near[0]}?)" if near else ""))
+        self.error(f"{self.prog} does not accept {word!r}" + (f" (did you mean {near[0]}?)" if near else ""))

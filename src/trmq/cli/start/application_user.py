@@ -41,7 +41,7 @@ async def create_application_user(broker: Broker, takes_changes: Callable[[], bo
                 broker.users.put(user.access_key, present)
             elif passwords:
                 broker.users.save(model, *passwords)
-                logger.info("the user %s of the applications is created", user.access_key)
+                logger.info("created the user %s for the applications", user.access_key)
             with trio.move_on_after(broker.config.slave_timeout / 1000):  # the round may end without an answer
                 if await broker.latest_changes.commit() is None and broker.rounds.serving == round_number and takes_changes():
                     broker.updates.set_for_group({DONE: "0"})

@@ -36,10 +36,15 @@ def with_certificate_checked(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfi
     announced = dict.fromkeys(name.strip("[]") for name in (config.broker_ip1, config.broker_ip2, config.own_host) if name)
     if not (config.tls_check_hostname and (lacking := [name for name in announced if lacks_name(config, name)])):
         return loaded
-    problem = f"the certificate in {config.tls_cert_path} does not name {' or '.join(lacking)}, which this broker announces"
+    problem = (
+        f"the certificate in {config.tls_cert_path} does not contain {' or '.join(lacking)}, which this broker announces as its address"
+    )
     if peers_verify:
-        raise ConfigError(f"{problem}: use this machine's own folder, or run `trmq cluster renew --extra-name {lacking[0]}`")
-    warning = f"{problem}, so clients that check names refuse it: add a subject alternative name, or set brokerIP1 to one that it has"
+        raise ConfigError(f"{problem}: use this machine's own directory, or run `trmq cluster renew --extra-name {lacking[0]}`")
+    warning = (
+        f"{problem}, so clients that check names refuse the certificate: add a subject alternative name, or set brokerIP1 to a name that "
+        "the certificate contains"
+    )
     return attrs.evolve(loaded, warnings=(*loaded.warnings, warning))
 
 
@@ -75,9 +80,12 @@ def loopback_warnings(config: BrokerConfig, ips: Mapping[str, Sequence[str]]) ->
         if fixed_ip(name) is not None:
             continue
         if name == config.bind_address:
-            effect = "this broker listens only there, and no other machine reaches it"
+            effect = "this broker listens only on loopback, and no other machine can reach it"
         elif name == config.broker_ip1:
-            effect = "offset message ids have that address, and Apache's tools find no message by them"
+            effect = "offset message ids contain the loopback address, and Apache's tools cannot find messages by these ids"
         else:
-            effect = "this broker calls its own machine by that name"
-        yield f"the host name {name} leads to loopback ({ips[name][0]}), so {effect}: give it its network address in /etc/hosts"
+            effect = "this broker uses a loopback address for its own machine"
+        yield (
+            f"the host name {name} resolves to loopback ({ips[name][0]}), so {effect}: map the name to the machine's network address in "
+            "/etc/hosts"
+        )

@@ -104,8 +104,8 @@ async def _ask_own_name(host: Host, config: BrokerConfig) -> _Answer | None:
 
 def _wrong_folder(config: BrokerConfig, other_ip: str) -> ConfigError:
     return ConfigError(
-        f"this is the folder of {config.own_host}, but {config.own_host} is already running at {other_ip}: give this machine its own "
-        f"folder; or, if it replaces {config.own_host}, stop that one and let the name lead here"
+        f"this directory belongs to {config.own_host}, but {config.own_host} is already running at {other_ip}: give this machine its own "
+        f"directory; or, if this machine replaces {config.own_host}, stop the old machine and point the host name to this one"
     )
 
 

@@ -35,8 +35,8 @@ ASK_S = 3.0
 MASTERS_S = 1.0
 """How often the masters are asked whether they take sends."""
 READY = "The cluster is ready"
-CLOSED = "start trmq there, or let this machine through its firewall"
-OTHER_SECRET = "it refuses this machine's secret: give all machines the same innerClientAuthenticationCredentials"
+CLOSED = "start trmq on that machine, or open its firewall for this machine"
+OTHER_SECRET = "that machine refuses this machine's secret: give all machines the same innerClientAuthenticationCredentials"
 
 
 class Port(Enum):
@@ -94,11 +94,11 @@ async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapp
                 nursery.start_soon(check, port)
         for problem in dict.fromkeys(problems.values()):
             numbers = ", ".join(str(port) for port in problems if problems[port] == problem)
-            if (warning := f"{name} is not usable at port {numbers}, because {problem}") not in said:
+            if (warning := f"{name} cannot be used at port {numbers}, because {problem}") not in said:
                 said.add(warning)
                 logger.warning("%s", warning)
     if said:
-        logger.info("%s is usable at all its ports now", name)
+        logger.info("%s can now be used at all its ports", name)
 
 
 async def _problem(host: Host, client: RemotingClient, address: Address, port: Port) -> str | None:
@@ -108,13 +108,13 @@ async def _problem(host: Host, client: RemotingClient, address: Address, port: P
             try:
                 await host.resolve(address[0])
             except OSError:
-                return "this machine cannot look that name up: add it to DNS or /etc/hosts"
+                return "this machine cannot resolve that host name: add it to DNS or /etc/hosts"
             await trio.aclose_forcefully(await host.connect(address))
     except (OSError, trio.TooSlowError) as error:
         # A peer that is a slave refuses connections at its replication port. That is no problem, and shows that the peer is reachable.
         if _is_refusal(error):
-            return None if port is Port.SLAVES else f"it refuses connections: {CLOSED}"
-        return f"it does not answer: {CLOSED}"
+            return None if port is Port.SLAVES else f"that machine refuses connections: {CLOSED}"
+        return f"that machine does not answer: {CLOSED}"
     # All ports of a peer have one certificate and one secret, so it is enough to test these at the port for votes.
     if port is not Port.VOTES:
         return None
@@ -166,9 +166,12 @@ async def ready_line(client: RemotingClient, name_server: Address, wanted: froze
         if AWAITS_USERS in runtime:
             awaiting.append(name)
     if not awaiting:
-        return f"{READY}: each broker group takes sends."
+        return f"{READY}: each broker group accepts sends."
     commands = " and ".join(f"`trmq cluster add {name}`" for name in awaiting)
-    return f"{READY}, but no send goes to {', '.join(awaiting)} yet, for lack of the other groups' users: run {commands}."
+    return (
+        f"{READY}, but no send goes to {', '.join(awaiting)} yet, because the users of the other broker groups are missing there: run "
+        f"{commands}."
+    )
 
 
 async def _takes_sends(client: RemotingClient, master: str, runtime: Mapping[str, str]) -> bool:

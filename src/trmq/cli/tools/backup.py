@@ -11,18 +11,18 @@ from trmq.store_ops.store_folder import must_be_store
 
 
 def backup_store(store: Path, target: Path, /, *, commit_log: str = COMMIT_LOG) -> int:
-    """Copy a store to a new folder, also while its broker runs. The backup has all that the store had when the command began.
+    """Copy a data directory to a new directory, also while its broker runs. The backup has all data that existed when the command began.
 
     Example: trmq store backup ./store /backups/monday
 
     Parameters
     ----------
     store
-        The store's folder (storePathRootDir), best the master's. It is only read. The further stores of --groups are copied too.
+        The data directory (storePathRootDir), preferably the master's. It is only read. With --groups, the other groups are copied too.
     target
-        A new or empty folder, best on another disk.
+        A new or empty directory, preferably on another disk.
     commit_log
-        storePathCommitLog, if the store has no folder or link `commitlog`. A relative path begins in the store.
+        storePathCommitLog, if the data directory has no directory or link `commitlog`. The path may be relative to the data directory.
     """
     from trmq.store_ops.backup.taking import take_backup
 
@@ -31,18 +31,20 @@ def backup_store(store: Path, target: Path, /, *, commit_log: str = COMMIT_LOG) 
 
 
 def restore_store(backup: Path, store: Path, /, *, commit_log: str = COMMIT_LOG) -> int:
-    """Verify a backup, and make a new store of it. Start one broker on that store, and the rest of its group with empty stores.
+    """Verify a backup, and create a new data directory from it.
+
+    Start one broker on the new data directory, and the other brokers of its group with empty data directories.
 
     Example: trmq store restore /backups/monday ./store
 
     Parameters
     ----------
     backup
-        A folder that `trmq store backup` has written. It is only read. Exit code 7 means that it is damaged.
+        A directory that `trmq store backup` has written. It is only read. Exit code 7 means that the backup is damaged.
     store
-        A new or empty folder (storePathRootDir).
+        A new or empty directory (storePathRootDir).
     commit_log
-        The new broker's storePathCommitLog, if it has that key. A relative path begins in the store.
+        The new broker's storePathCommitLog, if it has that setting. The path may be relative to the data directory.
     """
     from trmq.store_ops.backup.restoring import restore_backup
 

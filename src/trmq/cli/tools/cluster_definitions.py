@@ -51,7 +51,7 @@ def diff_cluster(
     Parameters
     ----------
     delete
-        Topics and groups that the file lacks count as differences.
+        Topics and consumer groups that are not in the file count as differences.
     """
     return _run(file, None, dry_run=True, delete=delete, shrink=True, broker=broker, cluster=cluster, namesrv=namesrv)
 
@@ -67,7 +67,7 @@ def apply_cluster(
     cluster: str | None = None,
     namesrv: NameServer = None,
 ) -> int:
-    """Create and change topics, consumer groups and users as a file says. A setting that the file omits gets its default.
+    """Create and change topics, consumer groups and users to match a file. A setting that the file omits gets its default.
 
     The whole file is checked before the first change. If a broker then refuses a change or fails, run the command again.
 
@@ -78,9 +78,9 @@ def apply_cluster(
     passwords
         A JSON file, or -, with {"NAME": "PASSWORD"} for each user that must be created.
     delete
-        Delete the topics and groups that the file lacks, with their messages and offsets.
+        Delete the topics and consumer groups that are not in the file, with their messages and offsets.
     shrink
-        Make changes that hide messages: fewer queues to read, or a stricter retention.
+        Also make changes that hide messages from consumers: fewer queues to read, or a stricter retention.
     """
     return _run(file, passwords, dry_run=False, delete=delete, shrink=shrink, broker=broker, cluster=cluster, namesrv=namesrv)
 
@@ -106,7 +106,9 @@ def _run(
     from .planned_steps import run_steps
 
     if delete and broker is not None:
-        raise ConfigError("--delete removes topics from all broker groups, because name servers forget them whole: leave --broker out")
+        raise ConfigError(
+            "--delete removes topics from all broker groups, because name servers can only delete a topic completely: leave --broker out"
+        )
     with progress_line() as show:
         show("" if str(path) == "-" or is_piped(sys.stdout) else f"reading {path}")
         file = read_definitions(path, whole_cluster=broker is None)

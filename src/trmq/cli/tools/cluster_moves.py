@@ -18,7 +18,7 @@ from trmq.errors import ConfigError
 def add_cluster(
     broker: str, /, *, like: str | None = None, ordered: Ordered | None = None, route_seconds: float = ROUTES_S, namesrv: NameServer = None
 ) -> int:
-    """Give a new, running broker group the users, topics, consumer groups and offsets of the others, and then its share of the sends.
+    """Copy the users, topics, consumer groups and offsets to a new, running broker group, and then route a share of the sends to it.
 
     Example: trmq cluster add b
 
@@ -27,7 +27,7 @@ def add_cluster(
     broker
         The new broker group (brokerName).
     like
-        Give it the topics of this group. Otherwise it gets those that all other groups of its cluster have.
+        Copy the topics of this broker group. Default: the topics that all other broker groups of the cluster have.
     ordered
         For ordered topics: pause their sends to keep the order, ignore the order, or leave them to a later drain.
     route_seconds
@@ -55,13 +55,15 @@ def drain_cluster(
     brokers
         The broker groups (brokerName), trmq's or Apache's.
     undo
-        Let them take sends again.
+        Let these broker groups accept sends again.
     ordered
         For ordered topics: pause their sends to keep the order, or ignore the order.
     move_timers_after
-        Timers that are due later than in so many seconds move to other groups, and cannot be recalled then. The others are waited for.
+        Scheduled messages that are due in more than this many seconds move to other broker groups, and can then not be recalled.
+        The command waits for the other scheduled messages.
     force
-        Go on although the groups have static, compaction or lite topics, or keep messages in RocksDB, or the others have no key index.
+        Continue even if the drained groups have static, compaction or lite topics, or keep messages in RocksDB, or the other broker groups
+        have no key index.
         Do not wait for broadcasting consumers.
     route_seconds
         How long your clients may keep an old route.

@@ -13,7 +13,7 @@ from trmq.cli.app import build
 from trmq.cli.base.commands import VERBS
 from trmq.cli.servers.server_options import SERVERS, Option
 
-SET = Option("--set KEY=VALUE", "Any other configuration key; may be repeated.")
+SET = Option("--set KEY=VALUE", "Any other setting; may be repeated.")
 
 
 def completion(shell: Literal["bash", "zsh", "fish"], /) -> int:

@@ -42,7 +42,7 @@ def show_config(
     changed
         Show only values that differ from the default.
     set
-        KEY=VALUE as `trmq serve --set` takes it.
+        KEY=VALUE as `trmq serve --set` accepts it.
     """
     loaded: Loaded[Any] = _name_server(file, set) if namesrv else _broker(file, set)
     report_keys(attrs.evolve(loaded, unneeded=()))
@@ -53,7 +53,7 @@ def show_config(
 
 
 def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> int:
-    """Judge a file as the server's start does, with the environment and the files for TLS. It opens no port and changes no store.
+    """Validate a file as the server does at its start, with the environment and the TLS files. This opens no port and changes no data.
 
     Example: trmq config check broker.conf
 
@@ -64,7 +64,7 @@ def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> 
     namesrv
         Read the file as a name server's or a controller's.
     set
-        KEY=VALUE as `trmq serve --set` takes it.
+        KEY=VALUE as `trmq serve --set` accepts it.
     """
     loaded: Loaded[Any] = _name_server(file, set) if namesrv else _broker(file, set)
     if isinstance(config := loaded.config, BrokerConfig) and config.is_client_file:
@@ -98,7 +98,7 @@ def _broker(file: Path | None, settings: Settings) -> Loaded[BrokerConfig]:
 
 
 def keys_config(*, namesrv: bool = False, output: Format = Output.table) -> int:
-    """List the supported keys, with their defaults and meanings."""
+    """List the supported settings, with their defaults and meanings."""
     kind: type[BrokerConfig] | type[NamesrvConfig] = NamesrvConfig if namesrv else BrokerConfig
     defaults = dict(pairs(kind()))
     show([{"key": key, "default": defaults[key], "meaning": a.metadata["doc"]} for key, a in attributes(kind).items()], output)

@@ -19,7 +19,7 @@ from trmq.errors import ConfigError, ConnectionLost, RemoteRefused, TrmqError
 
 
 def set_config(*settings: str, broker: Annotated[str | None, Parameter(name=["--broker", "-b"])] = None, namesrv: NameServer = None) -> int:
-    """Change keys in all brokers of running groups. The change survives failovers and restarts. (mqadmin updateBrokerConfig)
+    """Change settings on all brokers of running broker groups. The change survives failovers and restarts. (mqadmin updateBrokerConfig)
 
     Example: trmq config set fileReservedTime=168
     Example: trmq config set brokerPermission=4 -b a
@@ -27,7 +27,7 @@ def set_config(*settings: str, broker: Annotated[str | None, Parameter(name=["--
     Parameters
     ----------
     settings
-        KEY=VALUE. A group takes all of them or none.
+        KEY=VALUE. A broker group applies all of these settings or none.
     broker
         Only this broker group (brokerName). Without it, all groups.
     """
@@ -41,12 +41,12 @@ def parse_settings(settings: Sequence[str]) -> dict[str, str]:
     Only the form is checked. The brokers judge keys and values, because Apache's take other keys than trmq's.
     """
     if not settings:
-        raise ConfigError("nothing to set: give KEY=VALUE, such as fileReservedTime=168; `trmq config keys` lists the keys")
+        raise ConfigError("nothing to set: give KEY=VALUE, such as fileReservedTime=168; `trmq config keys` lists the settings")
     values: dict[str, str] = {}
     for setting in settings:
         key, mark, value = (part.strip() for part in setting.partition("="))
         if not mark or not key.replace(".", "").isalnum() or not value.isprintable():
-            raise ConfigError(f"{setting!r} is not KEY=VALUE: write it like fileReservedTime=168, without blanks around the sign")
+            raise ConfigError(f"{setting!r} is not KEY=VALUE: write it like fileReservedTime=168, without spaces around the =")
         if values.setdefault(key, value) != value:
             raise ConfigError(f"{key} has two values, {values[key]} and {value}: give one")
     return values
@@ -59,7 +59,7 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
     """
     # An address belongs to one broker. Without this check, all brokers that are alone in their groups would announce the same address.
     if own := ", ".join(sorted(ADDRESS_KEYS & values.keys())):
-        return fail(f"{own} cannot change for whole groups; change it in the file and restart")
+        return fail(f"{own} cannot be set for a whole broker group; change it in the broker's configuration file and restart the broker")
     groups = await _groups_with_masters(mq, broker)
     # Only for this key must the command reach the standbys. A standby copies all other keys from its master.
     if "namesrvAddr" in values:
@@ -109,7 +109,7 @@ async def _set_group(mq: Client, values: Mapping[str, str], members: Sequence[Br
     config = await mq.admin.broker_config(master)
     taken = {key: config[key] for key in values if key in config}
     if not taken:
-        raise ConfigError(f"{', '.join(values)} has no effect in the broker at {master}: `trmq config keys` lists trmq's keys")
+        raise ConfigError(f"{', '.join(values)} has no effect in the broker at {master}: `trmq config keys` lists trmq's settings")
     for slave in slaves:
         theirs = await mq.admin.broker_config(slave)
         if lacking := {key: value for key, value in taken.items() if theirs.get(key, value) != value}:

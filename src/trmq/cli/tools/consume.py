@@ -54,7 +54,8 @@ def consume(
     ----------
     group
         Consumer group. Its members share the messages, and need the same topic and filter. Default: trmq_consume_TOPIC,
-        which begins at the offsets of the group trmq_consume if that has any. It stays for the next call, and raises no alert.
+        which starts from the offsets of the group trmq_consume, if there are any.
+        The default group is kept for the next call, and raises no alert.
     filter
         Tags, as "paid || refunded".
     sql
@@ -101,7 +102,7 @@ def consume(
             await inherit_offsets(mq, name, topic)
         if pop:
             if broadcasting or since_ms is not None:
-                raise ConfigError("--pop goes neither with --broadcasting nor with a time in --from")
+                raise ConfigError("--pop cannot be combined with --broadcasting, or with a time in --from")
             async with mq.simple_consumer(topic, group=name, filter=filter, from_where=where, orderly=orderly) as popping:
                 await put_arriving(popping, count, timeout, bodies, output)
             return
@@ -153,10 +154,10 @@ async def inherit_offsets(mq: Client, group: str, topic: str) -> None:
         # The former group may have no offsets in this topic.
         with suppress(ConfigError, RouteNotFound):
             await admin.clone_offsets(FORMER_GROUP, group, topic)
-            print(f"group {group} goes on at the offsets of group {FORMER_GROUP}; give --peek to read all messages", file=sys.stderr)
+            print(f"group {group} continues from the offsets of group {FORMER_GROUP}; give --peek to read all messages", file=sys.stderr)
     except TrmqError as error:
         problem = f"offsets that an earlier release may have left in group {FORMER_GROUP} are not used ({error})"
-        print(escape_controls(f"{problem}: to go on at them, give --group {FORMER_GROUP}"), file=sys.stderr)
+        print(escape_controls(f"{problem}: to continue from these offsets, give --group {FORMER_GROUP}"), file=sys.stderr)
 
 
 async def put_arriving(

@@ -38,8 +38,10 @@ COLLECTED_BYTES = 32 << 20
 class Which:
     id: Annotated[list[str], Parameter(help="Only this message id, or dead-letter id. Can be repeated.")] = field(default_factory=list)
     topic: Annotated[str | None, Parameter(help="Only messages that came from this topic.")] = None
-    since: Annotated[str, Parameter(help="Only those that died at or after this time: 2026-11-20T08:00:00, or ms.")] = "earliest"
-    until: Annotated[str, Parameter(help="Only those that died at or before this time.")] = "latest"
+    since: Annotated[str, Parameter(help="Only messages that became dead letters at or after this time: 2026-11-20T08:00:00, or ms.")] = (
+        "earliest"
+    )
+    until: Annotated[str, Parameter(help="Only messages that became dead letters at or before this time.")] = "latest"
 
 
 Visit = Callable[[DeadLetters, DeadLetter], Awaitable[bool]]
@@ -150,16 +152,16 @@ def resend_dlq(
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
-    """Have the group get its dead letters again, and print the outcome of each; needs --yes or --dry-run.
+    """Deliver the dead letters to their consumer group again, and print the outcome of each; needs --yes or --dry-run.
 
     Dead letters that were resent before are left out, so an interrupted run can be repeated.
 
     Parameters
     ----------
     to_origin
-        Send each to its original topic, where every group gets it.
+        Send each dead letter to its original topic, where every consumer group receives it.
     again
-        Also send those that were resent before.
+        Also send dead letters that were resent before.
     dry_run
         Make all checks, and send nothing.
     """

@@ -14,16 +14,16 @@ from trmq.store_ops.store_folder import must_be_store
 
 
 def forget_store(store: Path, /, *parts: str, yes: bool = False) -> int:
-    """Set parts of a stopped broker's store aside, when an error or the manual names them.
+    """Move parts of a stopped broker's data directory aside. Use this when an error message or the manual tells you to.
 
-    It says what follows, and asks. Nothing is deleted: the files move to aside-<date> in the store's folder.
+    The command shows the effects, and asks for confirmation. Nothing is deleted: the files move to aside-<date> in the data directory.
 
     Example: trmq store forget /data/a-1/store consumequeue
 
     Parameters
     ----------
     store
-        The broker's folder (storePathRootDir). The broker must be stopped.
+        The broker's data directory (storePathRootDir). The broker must be stopped.
     parts
         Such as consumequeue, index, brokerIdentity, role, or a JSON file in config/ or trmq/.
     yes
@@ -36,10 +36,10 @@ def forget_store(store: Path, /, *parts: str, yes: bool = False) -> int:
     with locked_store(folder) as disk:
         plan = ForgetPlan(disk, folder, effects)
         for part, effect in effects.items():
-            print(f"{part}: {effect if plan.has(part) else 'the store does not have it'}")
+            print(f"{part}: {effect if plan.has(part) else 'not found in the data directory'}")
         if not any(plan.has(part) for part in effects):
             return 0
-        if not yes and not confirmed("Forget it?"):
+        if not yes and not confirmed("Move these parts aside?"):
             return EXIT_FAILED
         aside = plan.carry_out(datetime.now(), note=print)
     print(f"done; the old files are in {aside}" if aside.exists() else "done")

@@ -29,13 +29,13 @@ from trmq.wire.damage import PLACES_MAX, QUEUES_MAX, GiveUpReport
 
 ANSWER_S = 600.0
 """The broker may wait for silent members, and write a whole segment."""
-QUESTION = "Lose these messages for good?"
+QUESTION = "Lose these messages permanently?"
 
 
 def give_up_ha(address: str, /, *, force: Switch = False, dry_run: Switch = False, yes: Switch = False, namesrv: NameServer = None) -> int:
-    """Give up the damaged records of a running broker for which no member has a sound copy. Their queues then go on.
+    """Discard the damaged records of a running broker if no broker of its group has an intact copy. Their queues then continue.
 
-    It shows the messages that are lost, and asks. The damaged bytes stay in a file of the store.
+    The command lists the lost messages, and asks for confirmation. The damaged bytes are kept in a file in the data directory.
 
     Example: trmq ha give-up 127.0.0.3:10911 --dry-run
 
@@ -44,7 +44,7 @@ def give_up_ha(address: str, /, *, force: Switch = False, dry_run: Switch = Fals
     address
         The broker, as `trmq ha status` shows it.
     force
-        Do it although a member does not answer, which may have a sound copy.
+        Continue even if a broker of the group does not answer. That broker may have an intact copy.
     dry_run
         Show what would be lost, and change nothing.
     yes
@@ -64,7 +64,7 @@ def give_up_ha(address: str, /, *, force: Switch = False, dry_run: Switch = Fals
             else:
                 _show(place.text, place.messages, place.queues, place.queue_count)
         if not listed:
-            print(f"the broker at {address} knows of no damaged record without a sound copy")
+            print(f"the broker at {address} knows of no damaged record without an intact copy")
         places = [place for place in listed if not place.refusal]
         code = 0 if places == listed else EXIT_FAILED
         if not places or dry_run:
@@ -84,20 +84,21 @@ def give_up_ha(address: str, /, *, force: Switch = False, dry_run: Switch = Fals
 
 
 def give_up_store(store: Path, /, *, commit_log: str = COMMIT_LOG, force: Switch = False, yes: Switch = False) -> int:
-    """Give up the damaged records of a stopped broker's log, so that the broker starts again.
+    """Discard the damaged records of a stopped broker's log, so that the broker starts again.
 
-    It reads the whole log, shows the messages that are lost, and asks. The damaged bytes stay in a file of the store.
+    The command reads the whole log, lists the lost messages, and asks for confirmation.
+    The damaged bytes are kept in a file in the data directory.
 
     Example: trmq store give-up /data/a-1/store
 
     Parameters
     ----------
     store
-        The broker's folder (storePathRootDir). The broker must be stopped.
+        The broker's data directory (storePathRootDir). The broker must be stopped.
     commit_log
-        Folder of the commit log inside it (storePathCommitLog, if that lies inside).
+        Directory of the commit log (storePathCommitLog), if it is inside the data directory.
     force
-        Do it although the broker group has other members. This command cannot ask them for a sound copy.
+        Continue even if the broker group has other brokers. This command cannot ask them for an intact copy.
     yes
         Do not ask for confirmation.
     """
@@ -106,12 +107,12 @@ def give_up_store(store: Path, /, *, commit_log: str = COMMIT_LOG, force: Switch
     with locked_store(folder) as disk, closing(GiveUpPlan(disk, commit_log)) as plan:
         if not force and (has_had_slaves(disk) or disk.exists(VOTE) or disk.exists("epochFileCheckpoint")):
             raise ConfigError(
-                "other members of this broker's group may have a sound copy: start them and this broker, which then repairs itself; "
-                "if none has a copy, add --force"
+                "other brokers of this broker group may have an intact copy: start them and this broker, which then repairs itself; if no "
+                "broker has a copy, add --force"
             )
         if lost := plan.lost_files():
             print("\n".join(f"{path} is missing or truncated" for path in lost))
-            if not yes and not confirmed("Are these bytes gone for good, and not on a disk that is not mounted?"):
+            if not yes and not confirmed("Are these bytes lost permanently, and not only on a disk that is not mounted?"):
                 return EXIT_FAILED
         trio.run(plan.find)
         for loss in plan.losses:
@@ -122,7 +123,7 @@ def give_up_store(store: Path, /, *, commit_log: str = COMMIT_LOG, force: Switch
         if not yes and not confirmed(QUESTION):
             return EXIT_FAILED
         for path in trio.run(plan.carry_out, now_ms()):
-            print(f"given up: {path} in the store keeps the damaged bytes")
+            print(f"given up: {path} in the data directory keeps the damaged bytes")
     return 0
 
 

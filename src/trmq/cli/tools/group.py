@@ -25,7 +25,8 @@ from .limits import resume_group as resume_group
 
 
 def list_group(*, all: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """List consumer groups with members, lag, dead letters and findings. `--all` includes system groups. (mqadmin consumerProgress)"""
+    """List consumer groups with their consumers, lag, dead letters and findings. `--all` includes system groups.
+    (mqadmin consumerProgress)"""
 
     async def work(mq: Client) -> None:
         rows = await group_rows(mq, unless_denied, system=all)
@@ -60,7 +61,7 @@ def create_group(
     cluster: str | None = None,
     namesrv: NameServer = None,
 ) -> int:
-    """Create a group, or change one that exists. (mqadmin updateSubGroup)
+    """Create a consumer group, or change one that exists. (mqadmin updateSubGroup)
 
     Settings that you do not give keep their values.
 
@@ -104,7 +105,7 @@ def _seconds(text: str) -> list[float]:
 def show_group(
     group: str, *, topic: str | None = None, why: bool = False, namesrv: NameServer = None, output: Format = Output.table
 ) -> int:
-    """Lag and owner of each queue, the members, and why the group does not keep up. (mqadmin consumerProgress -g, consumerConnection)
+    """Lag and owner of each queue, the consumers, and why the group does not keep up. (mqadmin consumerProgress -g, consumerConnection)
 
     The lag is the messages that the group still has to finish. "oldest" (in JSON: age_ms) is the age of the oldest of them.
     "consumed up to" (in JSON: last_consumed) is the time at which the last consumed message was stored.
@@ -140,9 +141,9 @@ def _queue_row(row: dict[str, Any], last: str) -> dict[str, Any]:
 def _show_tables(group: str, view: dict[str, Any]) -> None:
     rows = [_for_people(_queue_row(row, "consumed_up_to")) for row in view["queues"]]
     show(rows, Output.table, empty=f"group {group} has not consumed anything")
-    show(view["members"], Output.table, empty="no member is online")
+    show(view["members"], Output.table, empty="no consumer is online")
     if view["waiting_retries"]:
-        print(f"retries that wait for their time: {view['waiting_retries']}, so the lag is {view['lag']}")
+        print(f"retries that are not due yet: {view['waiting_retries']}, so the lag is {view['lag']}")
     if view["dead_letters"]:
         print(f"dead letters: {view['dead_letters']} (trmq dlq list {group})")
 
@@ -152,13 +153,13 @@ def _show_findings(view: dict[str, Any], *, even_none: bool) -> None:
     for finding in view["findings"]:
         print(f"{'STUCK' if finding['stuck'] else 'note'}: {escape_controls(finding['text'])}\n  {escape_controls(finding['remedy'])}")
     if even_none and not view["findings"]:
-        print(f"no finding; the lag is {view['lag']}")
+        print(f"no problem found; the lag is {view['lag']}")
     for sentence in view["unknown"]:
         print(f"unknown: {escape_controls(sentence)}")
 
 
 def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """Set the group's offsets of a topic; needs --yes. (mqadmin resetOffsetByTime)
+    """Reset the consumer group's offsets in a topic; needs --yes. (mqadmin resetOffsetByTime)
 
     Example: trmq group reset billing orders 2026-11-20T08:00:00 --yes
 
@@ -176,7 +177,7 @@ def reset_group(group: str, topic: str, to: str, *, yes: bool = False, namesrv: 
             await Internals(mq.admin).check_absent(topic)
             return fail(f"topic {topic} does not exist")
         if not yes:
-            raise ConfigError(f"resetting {group} on {topic} skips or repeats messages; add --yes to do it")
+            raise ConfigError(f"resetting {group} on {topic} makes the group skip or repeat messages; add --yes to do it")
         moved = await mq.admin.reset_offset(group, topic, to_ms=ms)
         show([{"broker": q.broker_name, "queue": q.queue_id, "offset": offset} for q, offset in sorted(moved.items())], output)
         return None
@@ -189,7 +190,7 @@ def clone_group(
 ) -> int:
     """Give the group TARGET the offsets that SOURCE has in a topic; needs --yes. (mqadmin cloneGroupOffset)"""
     if not yes:
-        raise ConfigError(f"moving {target} on {topic} skips or repeats messages; add --yes to do it")
+        raise ConfigError(f"moving {target} on {topic} makes the group skip or repeat messages; add --yes to do it")
 
     async def work(mq: Client) -> None:
         moved = await mq.admin.clone_offsets(source, target, topic)

@@ -46,7 +46,7 @@ def status_ha(
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
-    """Members, offsets, lag and links of every broker group. (mqadmin haStatus)
+    """Show the health, brokers, offsets and replication lag of every broker group. (mqadmin haStatus)
 
     Example: trmq ha status
     Example: trmq ha status -b a --check -o json
@@ -57,11 +57,11 @@ def status_ha(
         Only this broker group (brokerName).
     check
         Exit code 1 if something is wrong: no master, a server or a group that is down, a slave that is not in sync, a nearly full disk,
-        a damaged store.
+        a damaged data directory.
     strict
-        Like --check, and a warning gives exit code 1 too: keys that differ within a group, voters that share one zone, a controller
-        that the proxy hides, a standby that is missing or far behind, damage that was repaired, a certificate that ends within 14 days,
-        or messages that a forced switch has lost.
+        Like --check, and a warning gives exit code 1 too: settings that differ within a broker group, voters that share one zone,
+        a controller that cannot be reached through the proxy, a standby that is missing or far behind, damage that was repaired,
+        a certificate that expires within 14 days, or messages that were lost in a forced switch.
     """
 
     async def work(mq: Client) -> int:
@@ -86,7 +86,7 @@ def refuse_verdict(groups: Sequence[Mapping[str, Any]]) -> None:
 
 
 def promote_ha(address: str, /, *, role: Literal["sync_master", "async_master"] = "sync_master", namesrv: NameServer = None) -> int:
-    """Make a running slave the master of its group. It refuses while the old master still answers as the master.
+    """Make a running slave the master of its group. The command fails while the old master still answers as the master.
 
     Example: trmq ha promote 127.0.0.4:10911
 
@@ -101,7 +101,7 @@ def promote_ha(address: str, /, *, role: Literal["sync_master", "async_master"] 
 
 
 def demote_ha(address: str, /, *, broker_id: int, namesrv: NameServer = None) -> int:
-    """Make a running master a slave. It first lets its slaves copy what they lack.
+    """Make a running master a slave. The master first lets its slaves catch up.
 
     Example: trmq ha demote 127.0.0.3:10911 --broker-id 2
 
@@ -110,7 +110,7 @@ def demote_ha(address: str, /, *, broker_id: int, namesrv: NameServer = None) ->
     address
         The master, as `trmq ha status` shows it.
     broker_id
-        Its id as a slave: above 0, and not used by another member of the group.
+        Its id as a slave: above 0, and not used by another broker of the group.
     """
     return with_client(lambda mq: change_role(mq, address, "SLAVE", broker_id), namesrv)
 
@@ -118,7 +118,7 @@ def demote_ha(address: str, /, *, broker_id: int, namesrv: NameServer = None) ->
 def transfer_ha(
     address: str, /, *, broker: Annotated[str | None, Parameter(name=["--broker", "-b"])] = None, namesrv: NameServer = None
 ) -> int:
-    """Let an elected master hand its role to one of its slaves, for example before maintenance.
+    """Transfer leadership from an elected master to one of its slaves, for example before maintenance.
 
     Example: trmq ha transfer mq2
     Example: trmq ha transfer 127.0.0.4:10911
@@ -142,7 +142,7 @@ async def transfer(mq: Client, address: str, broker: str | None = None) -> int:
         raise ConfigError(f"the broker at {slave} belongs to {group}, not to {broker}: name only its machine, or leave -b out")
     masters = [info.address for info in await members_of(mq, group) if info.broker_id == 0]
     if not masters:
-        raise ConfigError(f"no master of {group} is registered, so none can hand over: `trmq ha status` says why")
+        raise ConfigError(f"no master of {group} is registered, so leadership cannot be transferred: `trmq ha status` says why")
     async with named_brokers(mq, group) if config.get("machineName") else nullcontext():
         await mq.admin.elections.transfer(masters[0], slave)
     print(f"the broker at {slave} is the master of {group}")
@@ -185,7 +185,7 @@ def elect_ha(address: str, /, *, namesrv: NameServer = None) -> int:
 
 
 def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> int:
-    """Remove the id of a broker whose store is gone from the controller. (mqadmin cleanBrokerMetadata)
+    """Remove a broker's id from the controller, after the broker's data directory was lost. (mqadmin cleanBrokerMetadata)
 
     Example: trmq ha forget a 3
 
@@ -202,7 +202,7 @@ def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> 
         # `max` prefers a broker that has controller addresses to one that has none.
         addresses = max(controller_addresses(report.config) for report in reports)
         if not addresses:
-            raise ConfigError(f"no running broker of {broker} has a controller, and only a controller keeps ids")
+            raise ConfigError(f"no running broker of {broker} has a controller, and only a controller keeps broker ids")
         told = await mq.admin.elections.controller(addresses, [broker])
         ids = [one["id"] for one in describe_controller(broker, told)["brokers"]]
         if not told.error and broker_id not in ids:
@@ -215,7 +215,7 @@ def forget_ha(broker: str, broker_id: int, /, *, namesrv: NameServer = None) -> 
 
 
 def controllers_ha(peers: str, /) -> int:
-    """Add a node to trmq's running controller, or remove one. Start a new node first, with an empty folder and the new list.
+    """Add a node to trmq's running controller, or remove one. Start a new node first, with an empty directory and the new list.
 
     Example: trmq ha controllers "n0-127.0.0.1:9878;n1-127.0.0.2:9878;n2-127.0.0.3:9878;n3-127.0.0.4:9878"
 
@@ -235,7 +235,7 @@ def controllers_ha(peers: str, /) -> int:
 
 
 def epochs_ha(broker: str, /, *, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """The epochs in the log of each member of a group. Each elected master begins one. (mqadmin getBrokerEpoch)
+    """The epochs in the log of each broker of a group. Each elected master begins a new epoch. (mqadmin getBrokerEpoch)
 
     Example: trmq ha epochs a
 
@@ -300,9 +300,12 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
         for member in group["members"]:
             who = member["address"] if "machines" in group else f"member {member['id']}"
             if member["last_refusal"]:
-                print(f"{group['broker']}: {who} refused {member['refused']} so far, the last: {member['last_refusal']}")
+                print(
+                    f"{group['broker']}: {who} has refused {member['refused']} replication connection(s) so far, most recently: "
+                    f"{member['last_refusal']}"
+                )
             if deleted := member.get("deletions"):
-                last = f"the last {ago(deleted['last_ms'], now_ms())}: {deleted['last']}"
+                last = f"most recently {ago(deleted['last_ms'], now_ms())}: {deleted['last']}"
                 print(f"{group['broker']}: {who} had {deleted['count']} deletions of unexpired or unread data, {last}")
     for advice in dict.fromkeys(sentence for group in groups for sentence in group.get("advice", ())):
         print(f"advice: {advice}")

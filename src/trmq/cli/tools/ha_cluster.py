@@ -15,7 +15,7 @@ from trmq.errors import ConfigError
 
 
 def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None) -> int:
-    """Let the name servers forget a broker group that is gone.
+    """Remove a broker group that no longer exists from the name servers.
 
     Example: trmq ha retire a
 
@@ -24,13 +24,13 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
     broker
         The broker group (brokerName). All its brokers must be down.
     force
-        Also if the group is known to hold unfinished messages. They are then given up. Also if it has standbys, or has had a forced
-        switch. Its fenced brokers may run, and then serve their log, even an old one.
+        Continue even if the broker group still has unfinished messages, which are then discarded. Also continue if it has standbys,
+        or has had a forced switch. Its fenced brokers may keep running; they then serve their log, even if it is outdated.
     """
 
     async def work(mq: Client) -> int:
         await forget_group(mq, broker, force=force)
-        print(f"the name servers have forgotten the group {broker}")
+        print(f"the name servers have removed the broker group {broker}")
         return 0
 
     return with_client(work, namesrv)
@@ -52,17 +52,17 @@ async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
         raise ConfigError(f"brokers of {name} are running: stop them first")
     if not force and (known[name].has_sites or roster.hidden(name)):
         raise ConfigError(
-            f"{name} has standbys or replaced brokers, which could serve an old log: "
-            "use `trmq ha switch`, or add --force if the newest stores are gone for good"
+            f"{name} has standbys, or brokers that a forced switch has replaced, and these could serve an outdated log: use `trmq ha "
+            "switch`, or add --force if the newest data directories are lost permanently"
         )
     has_unfinished = False if force or await has_mark(Internals(mq.admin), name) else roster.has_unfinished(name)
     if has_unfinished:
         raise ConfigError(
-            f"{name} was not drained, and still has unread messages, dead letters, timers or open transactions: "
-            f"start it and run `trmq cluster drain {name}`, or give them up with --force"
+            f"{name} was not drained, and still has unread messages, dead letters, scheduled messages or open transactions: start it and "
+            f"run `trmq cluster drain {name}`, or discard these messages with --force"
         )
     await mq.admin.name_servers.forget(known[name])
     await remove_mark(Internals(mq.admin), name)
     if has_unfinished is None:
-        remedy = f"keep its store, and to get them, start it again and run `trmq cluster drain {name}`"
+        remedy = f"keep its data directories; to get these messages, start the broker group again and run `trmq cluster drain {name}`"
         print(f"warning: it is unknown whether {name} still holds unfinished messages: {remedy}", file=sys.stderr)

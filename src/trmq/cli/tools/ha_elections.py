@@ -19,7 +19,7 @@ from trmq.wire.bodies.machine_names import MachineNames
 
 
 def voters_ha(broker: str, peers: str | None = None, /, *, namesrv: NameServer = None) -> int:
-    """Add a voter to a running group, or remove one. Start a new voter first, with an empty store and the new list.
+    """Add a voter to a running group, or remove one. Start a new voter first, with an empty data directory and the new list.
 
     Example: trmq ha voters a mq1,mq2,mq3,mq4
     Example: trmq ha voters a "n0-127.0.0.3:40911;n1-127.0.0.4:40911;n2-127.0.0.5:40911;n3-127.0.0.6:40911"
@@ -29,8 +29,8 @@ def voters_ha(broker: str, peers: str | None = None, /, *, namesrv: NameServer =
     broker
         The broker group (brokerName).
     peers
-        The voters' machines, or the new value of dLegerPeers. It has one voter more or less than the present list. Without it, that list
-        is printed.
+        The voters' machines, or the new value of dLegerPeers. It has one voter more or less than the present list. Without this argument,
+        the present list is printed.
     """
     return with_client(lambda mq: change_voters(mq, broker, peers), namesrv)
 
@@ -51,9 +51,12 @@ async def change_voters(mq: Client, broker: str, peers: str | None) -> None:
         await mq.admin.elections.change_voters(master, listed)
     print(names.reworded(f"the voters of {broker} are now {', '.join(member for member, _ in peer_entries(listed))}"))
     if names.are_machines:
-        print("each machine's file must have these machines too; no restart is needed")
+        print("each machine's file must list these machines too; no restart is needed")
     elif config.get("standbyPeers"):
-        print("each site keeps its own key, dLegerPeers or standbyPeers: only add a new broker there, or remove one that is gone")
+        print(
+            "in the files, each site stays in its own setting (dLegerPeers or standbyPeers): only add a new broker to it, or remove a "
+            "broker that is gone"
+        )
     else:
         print("write this list into each voter's dLegerPeers; no restart is needed")
 

@@ -24,7 +24,7 @@ def resend_ha(
     give_up: Switch = False,
     namesrv: NameServer = None,
 ) -> int:
-    """Send the messages again that only the former voters had at a forced switch. Start these brokers first. Some may arrive twice.
+    """Resend the messages that only the former voters had at a forced switch. Start these brokers first. Some messages may arrive twice.
 
     Example: trmq ha resend --all --dry-run
     Example: trmq ha resend -b a
@@ -36,11 +36,11 @@ def resend_ha(
     all_groups
         All broker groups.
     without
-        The brokers whose stores are gone for good, such as n1,n2. Nothing is sent or given up until all others have rejoined.
+        The brokers whose data is lost permanently, such as n1,n2. Nothing is sent or given up until all other brokers have rejoined.
     dry_run
         Make the checks, and change nothing.
     give_up
-        Send nothing, and let the status count these messages no longer. Their tail files stay.
+        Send nothing, and stop reporting these messages in `trmq ha status`. Their files (trmq/tail-*.log) are kept.
     """
     if (broker is not None) == all_groups:
         raise ConfigError("name the broker groups: give either -b GROUP or --all")
@@ -71,7 +71,9 @@ def resend_ha(
 def _show(group: str, report: resend.Report, *, dry_run: bool) -> int:
     """Print the report of one broker group, and return its exit code."""
     if report.given_up:
-        print(f"{group}: {'would give' if dry_run else 'gave'} up {report.given_up} message(s); the tail files stay")
+        print(
+            f"{group}: {'would give' if dry_run else 'gave'} up {report.given_up} message(s); their tail files (trmq/tail-*.log) are kept"
+        )
     elif report.sent or report.present or not report.is_complete:
         print(f"{group}: {'would send' if dry_run else 'sent'} {report.sent} message(s) again; the master had {report.present} already")
     else:

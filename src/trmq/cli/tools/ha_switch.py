@@ -36,7 +36,7 @@ def switch_ha(
 ) -> int:
     """Make other brokers the voters, such as those of the standby site. The former voters become standbys.
 
-    Without --force, nothing is lost. After an interruption, repeat the command, or name the former voters to turn back.
+    Without --force, nothing is lost. After an interruption, repeat the command, or give the former voters to switch back.
 
     Example: trmq ha switch west1,west2,west3 --all --dry-run
     Example: trmq ha switch n3,n4,n5 -b a --force
@@ -44,7 +44,7 @@ def switch_ha(
     Parameters
     ----------
     voters
-        The machines of the new voters, or their ids (dLegerSelfId), with commas. They must run.
+        The machines of the new voters, or their ids (dLegerSelfId), with commas. These brokers must be running.
     broker
         The broker group (brokerName).
     all_groups
@@ -52,7 +52,8 @@ def switch_ha(
     dry_run
         Check and print the plan, and change nothing.
     force
-        For a group that has lost most of its voters. It prints from when on acknowledged messages may be lost, and asks.
+        For a group that has lost most of its voters. The command prints the time after which acknowledged messages may be lost, and asks
+        for confirmation.
     yes
         Do not ask.
     """
@@ -63,7 +64,7 @@ def switch_ha(
     if len(words) == 1:
         _warn("a single voter acknowledges messages that no other broker has: switch to three voters as soon as you can")
     elif len(words) % 2 == 0:
-        _warn(f"{len(words)} voters survive no more failures than {len(words) - 1}: an odd number is better")
+        _warn(f"{len(words)} voters tolerate no more failures than {len(words) - 1} voters: an odd number is better")
     # The plans that need the operator's answer. The question is asked between two client sessions, outside the event loop.
     unconfirmed: dict[str, SwitchPlan] = {}
 
@@ -116,7 +117,7 @@ async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
         before = shown[name]
         plan = await steps.plan(await steps.survey_again(before.survey, before.voters), before.voters, force=True)
         if plan.forcing and (before.forcing is None or plan.forcing.loses_more_than(before.forcing)):
-            raise ConfigError("the group has changed, and may lose more than was shown: repeat the command")
+            raise ConfigError("the broker group has changed, and the switch may lose more messages than was shown: repeat the command")
         return plan
 
     plans, failures = await ask_each(shown, plan_again)
@@ -130,7 +131,7 @@ async def switch_groups(mq: Client, plans: Mapping[str, SwitchPlan]) -> int:
     try:
         _, failures = await ask_each(plans, lambda name: steps.carry_out(plans[name], partial(_say, plans[name].survey)))
     except* trio.Cancelled:
-        _warn("the brokers go on with each switch that has begun: repeat the command to see its end")
+        _warn("the brokers continue each switch that has begun: repeat the command to see the result")
         raise
     for name, error in failures.items():
         error.args = (_of_group(plans[name].survey, str(error)),)
@@ -144,12 +145,17 @@ def describe(plan: SwitchPlan) -> list[str]:
     if plan.asks_master:
         return [f"switch from {old} to {new}"]
     if plan.forcing is None:
-        return [] if plan.survey.master else [f"the voters {new} are forced already"]
-    lines = [f"force the voters {new} in place of {old}; {plan.forcing.best_member} has the best log"]
+        return [] if plan.survey.master else [f"the switch to the voters {new} was forced already"]
+    lines = [f"force the voters {new} in place of {old}; {plan.forcing.best_member} has the most up-to-date log"]
     if plan.survey.may_elect:
-        lines.append("most of the present voters answer, but elect no master: `trmq ha status` may show a remedy that loses nothing")
-    lines.append("consumers may repeat messages; Apache's broadcasting consumers repeat all that are stored")
-    lines.append("changes of users, rights, topics and settings may be undone with the lost messages: repeat each revocation")
+        lines.append(
+            "most of the present voters answer, but have not elected a master: `trmq ha status` may show a remedy that loses nothing"
+        )
+    lines.append("consumers may repeat messages; Apache's broadcasting consumers repeat all stored messages")
+    lines.append(
+        "changes of users, permissions, topics and settings may be lost together with the messages: if you have revoked any access, "
+        "revoke it again"
+    )
     if (shortest := plan.forcing.shortest) is not None:
         start = _moment(shortest.log_start_ms) if shortest.log_start_ms else f"offset {shortest.log_start}"
         lines.append(f"the log of {shortest.member} begins at {start}: older messages may be lost too, even if they have not expired")

@@ -144,7 +144,9 @@ class LineCutter:
         try:
             return data if self._decoder is None else self._decoder.decode(data, ends).encode()
         except UnicodeDecodeError as error:
-            raise MessageIllegal(f"standard input begins as {error.encoding}, but is not ({error.reason}): save it as UTF-8") from None
+            raise MessageIllegal(
+                f"standard input begins like {error.encoding}, but is not valid in that encoding ({error.reason}): save it as UTF-8"
+            ) from None
 
 
 def parse(producer: Producer, topic: str, line: bytes, number: int, jsonl: bool, given: Line) -> Message:
@@ -173,7 +175,7 @@ def _time(text: str) -> datetime:
     try:
         return datetime.fromisoformat(text)
     except ValueError:
-        raise MessageIllegal(f"deliver_at {text!r} is no time: write it like 2030-01-31T08:00:00+08:00") from None
+        raise MessageIllegal(f"deliver_at {text!r} is not a time: write it like 2030-01-31T08:00:00+08:00") from None
 
 
 def _unhex(body: str) -> bytes | str:

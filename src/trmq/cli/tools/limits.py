@@ -54,14 +54,14 @@ async def send_limit_for_people(mq: Client, topic: str) -> dict[str, str]:
 
 
 def limit_group(group: str, rate: str, *, cluster: str | None = None, namesrv: NameServer = None) -> int:
-    """Limit the messages that a group gets. Its consumers wait, and see no error.
+    """Limit the rate at which a consumer group receives messages. Its consumers wait, and see no error.
 
     Example: trmq group limit billing 100
 
     Parameters
     ----------
     rate
-        Messages a second for all members together, at each broker group. The word none removes the limit.
+        Messages per second for all consumers together, at each broker group. The word none removes the limit.
     """
     per_s = _rate(rate)
 
@@ -74,7 +74,7 @@ def limit_group(group: str, rate: str, *, cluster: str | None = None, namesrv: N
 def pause_group(
     group: str, *, duration: Annotated[str | None, Parameter(name="--for")] = None, cluster: str | None = None, namesrv: NameServer = None
 ) -> int:
-    """Give a group no messages for a while. Its consumers wait, and see no error. They still finish what they have fetched.
+    """Pause the delivery to a consumer group. Its consumers wait, and see no error. They still finish what they have fetched.
 
     Example: trmq group pause billing --for 10m
 
@@ -110,7 +110,7 @@ def limit_topic(topic: str, rate: str, *, cluster: str | None = None, namesrv: N
     Parameters
     ----------
     rate
-        Messages a second of all producers together, at each broker group. The word none removes the limit.
+        Messages per second of all producers together, at each broker group. The word none removes the limit.
     """
     per_s = _rate(rate)
 
@@ -128,7 +128,7 @@ def limit_user(user: str, rate: str, *, cluster: str | None = None, namesrv: Nam
     Parameters
     ----------
     rate
-        Messages a second of all the user's producers together, at each broker group. The word none removes the limit.
+        Messages per second of all the user's producers together, at each broker group. The word none removes the limit.
     """
     per_s = _rate(rate)
 

@@ -33,14 +33,14 @@ def get_message(
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
-    """One message, and its fate in each group of its topic. (mqadmin queryMsgById, queryMsgByUniqueKey, queryMsgByOffset)
+    """Show one message, and its state in each consumer group. (mqadmin queryMsgById, queryMsgByUniqueKey, queryMsgByOffset)
 
     Example: trmq message get --topic orders --queue broker-a/3 --offset 120
 
     Parameters
     ----------
     id
-        An offset message id, or a unique key with --topic.
+        An offset message id, or a unique key (UNIQ_KEY) together with --topic.
     queue
         With --topic and --offset, in place of an id: BROKER/NUMBER, or only the number if one broker group has the topic.
     offset
@@ -55,7 +55,7 @@ def get_message(
         if id is not None:
             found = await _by_id(mq, id, topic)
             if not found:
-                return fail(f"topic {topic} has no message with unique key {id}", EXIT_FAILED)
+                return fail(f"topic {topic} has no message with the message id (unique key) {id}", EXIT_FAILED)
         else:
             assert topic is not None
             assert queue is not None
@@ -88,7 +88,7 @@ async def _by_id(mq: Client, id: str, topic: str | None) -> list[Received]:
     try:
         return [await mq.admin.message_by_id(id, listed_only=True)]
     except MessageIllegal as error:
-        raise MessageIllegal(f"{error}; a unique key needs --topic") from None
+        raise MessageIllegal(f"{error}; to look up a unique key (UNIQ_KEY), add --topic") from None
 
 
 async def _queue_named(mq: Client, topic: str, text: str) -> MessageQueue:
@@ -96,7 +96,7 @@ async def _queue_named(mq: Client, topic: str, text: str) -> MessageQueue:
     broker, _, number = text.rpartition("/")
     names = [broker] if broker else sorted({stats.queue.broker_name for stats in await mq.admin.topic_stats(topic)})
     if len(names) != 1 or not (number.isascii() and number.isdigit()):
-        raise ConfigError(f"--queue {text} names no single queue of {topic}: give BROKER/NUMBER, such as {[*names, 'broker-a'][0]}/0")
+        raise ConfigError(f"--queue {text} does not identify one queue of {topic}: give BROKER/NUMBER, such as {[*names, 'broker-a'][0]}/0")
     return MessageQueue(topic, names[0], int(number))
 
 
@@ -129,14 +129,14 @@ def _tell(sentences: list[str]) -> None:
 
 
 def timers_message(topic: str, *, max: int = 100, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """The pending timers of a topic, and its messages with a delay level. Those that are due first come first.
+    """List the pending scheduled messages of a topic, including those with a delay level, sorted by delivery time.
 
     Parameters
     ----------
     max
         Show at most this many, up to 1000.
     """
-    return _show_waiting(lambda mq: pending_timers(mq, topic, max), f"pending timers in {topic}", "due", namesrv, output)
+    return _show_waiting(lambda mq: pending_timers(mq, topic, max), f"pending scheduled messages in {topic}", "due", namesrv, output)
 
 
 def transactions_message(topic: str, *, max: int = 100, namesrv: NameServer = None, output: Format = Output.table) -> int:
@@ -183,9 +183,10 @@ def query_message(
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
-    """Messages of a topic that carry a key, with its pending timers and open transactions. (mqadmin queryMsgByKey)
+    """Find the messages of a topic by message key, including scheduled messages and open transactions. (mqadmin queryMsgByKey)
 
-    If only one message has the key, the table is followed by its fate. `trmq message get` shows that of any other.
+    If only one message has the key, the table is followed by its state in each consumer group.
+    `trmq message get` shows that state for any message.
 
     Parameters
     ----------
@@ -194,7 +195,7 @@ def query_message(
     max
         Show at most this many messages. A broker returns at most 64.
     waiting
-        With `-o json`, also give the pending timers and open transactions. A table always has them.
+        With `-o json`, also print the pending scheduled messages and open transactions. A table always includes them.
     """
     begin = moment_ms(since)
     end = moment_ms(until)
@@ -214,7 +215,7 @@ def query_message(
             show([fields(message, bodies, output) for message in found], output)
             return bodies.code
         rows = [row(message, bodies) for message in found]
-        show(rows, output, empty=f"no message of {topic} has key {key}")
+        show(rows, output, empty=f"no message of {topic} has the message key {key}")
         if len(found) == 1:
             _show_fate(await fate_of(mq, found[0]))
         return bodies.code if found else EXIT_FAILED
@@ -223,7 +224,7 @@ def query_message(
 
 
 def resume_message(id: str, *, namesrv: NameServer = None) -> int:
-    """Ask the producers again about a transaction that had too many checks.
+    """Ask the producers again about a transaction that has exceeded the maximum number of checks.
 
     Parameters
     ----------
@@ -240,7 +241,7 @@ def resume_message(id: str, *, namesrv: NameServer = None) -> int:
 
 
 def trace_message(key: str, *, trace_topic: str = TRACE_TOPIC, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """Who sent and who consumed the messages with this unique key or key. (mqadmin queryMsgTraceById)
+    """Who sent and who consumed the messages with this unique key or message key. (mqadmin queryMsgTraceById)
 
     Parameters
     ----------
@@ -277,7 +278,7 @@ def fields(message: Received, bodies: Bodies, output: Output) -> dict[str, Any]:
 def row(message: Received, bodies: Bodies) -> dict[str, Any]:
     """A message's row in the table of `trmq message query`. A timer or a half message is not in its queue yet, so it has no offset."""
     waits = message.queue.topic in WAITING_TOPICS
-    place = "open transaction" if message.queue.topic == HALF_TOPIC else "pending timer" if waits else message.queue.queue_id
+    place = "open transaction" if message.queue.topic == HALF_TOPIC else "scheduled" if waits else message.queue.queue_id
     return {
         "id": message.message_id,
         "queue": f"{message.queue.broker_name}/{place}",

@@ -54,7 +54,7 @@ def produce(
 
     Each queue stores its lines in the order of the input, except for a line without a sharding key that needs a second try.
     Empty lines are skipped. Input with a byte order mark, such as UTF-16, is sent as UTF-8.
-    The command waits for a rate limit.
+    If a rate limit applies, the command slows down.
     If a send fails, the command stops reading, waits for the sends in flight, and lists the lines that were not sent.
 
     Example: seq 10 | trmq produce orders --tag test
@@ -66,9 +66,9 @@ def produce(
     tag
         Tag of every message, unless a jsonl line has its own.
     key
-        Key of every message; may be repeated.
+        Message key of every message; may be repeated.
     delay
-        Deliver each message after so many seconds. The output then has its recall handle.
+        Deliver each message after this many seconds. The output then has its recall handle.
     deliver_at
         Deliver each message at this time, such as 2030-01-31T08:00:00+08:00. Without a zone it is local time.
     jsonl

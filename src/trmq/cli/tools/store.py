@@ -39,7 +39,7 @@ def check_store(
     keys: int = KEYS_MAX,
     output: Format = Output.table,
 ) -> int:
-    """Verify log, queues, index, checkpoint and configuration of a store, trmq's or Apache's. Read-only; exit code 7 on damage.
+    """Verify log, queues, index, checkpoint and configuration of a data directory, trmq's or Apache's. Read-only; exit code 7 on damage.
 
     Example: trmq store check ~/.trmq/store
     Example: trmq store check /data/rocketmq/store -o json | jq .findings
@@ -47,13 +47,13 @@ def check_store(
     Parameters
     ----------
     dir
-        The store's folder (storePathRootDir). If a broker is running on it, its newest writes can look unfinished.
+        The data directory (storePathRootDir). If a broker is running on it, its newest writes can look unfinished.
     commit_log
-        Folder of the commit log inside it (storePathCommitLog, if that lies inside).
+        Directory of the commit log (storePathCommitLog), if it is inside the data directory.
     slots, entries
         maxHashSlotNum and maxIndexNum. Needed only if the index files use neither the defaults nor four entries per slot.
     keys
-        How many keys to look up in the index; the links of all index files are followed in any case.
+        How many message keys to look up in the index; the links of all index files are followed in any case.
     """
     folder = folder_of(dir)
     must_be_store(folder, commit_log)
@@ -68,7 +68,7 @@ def check_store(
         report = verify(RealDisk(folder), commit_log=commit_log, progress=progress, index_layout=layout, keys_max=keys)
     print_report(folder, report, output)
     for other in sorted((folder / GROUPS).glob("[0-9]*")):
-        print(f"trmq: the store of another broker group was not checked: run `trmq store check {other}`", file=sys.stderr)
+        print(f"trmq: the data directory of another broker group was not checked: run `trmq store check {other}`", file=sys.stderr)
     return 0 if report.ok else EXIT_DAMAGED
 
 
@@ -101,7 +101,7 @@ def show_report(folder: Path, report: CheckReport) -> None:
     for kind, more in report.hidden.items():
         print(f"and {more} more of kind {kind}")
     errors = report.facts.get("errors", 0)
-    print("\nThe store is fine." if report.ok else f"\nThe store is DAMAGED: {count_of(errors, 'error')}.")
+    print("\nThe data directory is intact." if report.ok else f"\nThe data directory is DAMAGED: {count_of(errors, 'error')}.")
 
 
 def row(finding: Finding) -> dict[str, Any]:

@@ -46,7 +46,7 @@ def tail_store(file: Path, *, topic: str | None = None, output: Format = Output.
     """
     path = folder_of(file)
     if not path.is_file():
-        raise ConfigError(f"{path} is not a file: give a file trmq/tail-<from>-<to>.log of a store")
+        raise ConfigError(f"{path} is not a file: give a file trmq/tail-<from>-<to>.log from a data directory")
     bodies = Bodies()
     found = ((message, level) for message, level in undelivered(path) if topic in (None, message.topic) and bodies.readable(message))
     if output is Output.jsonl:

@@ -35,7 +35,9 @@ def list_topic(
     namesrv: NameServer = None,
     output: Format = Output.table,
 ) -> int:
-    """List the topics with their messages, bytes, rates, consumer groups, timers and open transactions. (mqadmin topicList, statsAll)
+    """List the topics with their messages, bytes, rates, consumer groups, scheduled messages and open transactions.
+
+    (mqadmin topicList, statsAll)
 
     Rates are those of the last minute. A size with ~ is an estimate.
 
@@ -74,7 +76,7 @@ def _for_people(row: Mapping[str, Any]) -> dict[str, Any]:
         "bytes in/s": None if row["bytes_in_per_s"] is None else amount(row["bytes_in_per_s"]),
         "out/s": None if row["out_per_s"] is None else round(row["out_per_s"], 1),
         "groups": None if row["groups"] is None else ", ".join(row["groups"]) or "none",
-        "pending timers": row["timers"],
+        "scheduled (pending)": row["timers"],
         "open transactions": row["transactions"],
     }
     return {name: UNKNOWN if value is None else value for name, value in shown.items()}
@@ -122,9 +124,10 @@ def create_topic(
     type
         The kind of message that gRPC clients may send (message.type). [default: unchanged; new topic: any but lite]
     keep
-        How long messages stay: 30m, 12h, 7d, or "default" for the broker's time. A shorter time frees no disk. [default: unchanged]
+        How long messages stay: 30m, 12h, 7d, or "default" for the broker's fileReservedTime. A shorter time frees no disk space.
+        [default: unchanged]
     until_read
-        Keep each message until these groups have read it: names with commas, or "" for none. [default: unchanged]
+        Keep each message until these consumer groups have read it: names with commas, or "" for none. [default: unchanged]
     cluster
         Only on this cluster's brokers.
     broker
@@ -141,8 +144,8 @@ def create_topic(
         before, messages = await mq.admin.hidden(topic, queues, cluster=cluster, broker=broker)
         if messages and not yes:
             raise ConfigError(
-                f"topic {topic} exists with {before} queues on a broker; with {queues} consumers would not see {messages:,} of its "
-                f"messages: add --yes to do it, or --queues {before}"
+                f"topic {topic} exists with {before} queues on a broker; with {queues} queues, consumers would not see {messages:,} of "
+                f"its messages: add --yes to do it, or --queues {before}"
             )
         if retention and before and not yes:
             await refuse_to_hide(mq, topic, retention, [broker] if broker else await masters_with(mq, topic, cluster))
@@ -169,7 +172,7 @@ def create_topic(
 
 
 def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, output: Format = Output.table) -> int:
-    """A topic's numbers and consumer groups, and each queue's offsets and newest message. (mqadmin topicStatus, topicRoute)
+    """A topic's statistics and consumer groups, and each queue's offsets and newest message. (mqadmin topicStatus, topicRoute)
 
     Example: trmq topic show orders --totals -o json
 
@@ -178,7 +181,7 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
     topic
         The topic's name.
     totals
-        Only the numbers of the whole topic. Without it, JSON has only the queues.
+        Only the statistics of the whole topic. Without it, JSON has only the queues.
     """
 
     async def work(mq: Client) -> None:
@@ -200,7 +203,8 @@ def show_topic(topic: str, *, totals: bool = False, namesrv: NameServer = None, 
 def purge_topic(topic: str, *, yes: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
     """Hide all messages that a topic has now; needs --yes.
 
-    The topic, its settings and its consumer groups stay. Timers and open transactions arrive later. It frees no disk and erases no bytes.
+    The topic, its settings and its consumer groups stay. Scheduled messages and open transactions are still delivered later.
+    A purge frees no disk space and erases no bytes.
 
     Example: trmq topic purge orders --yes
     """

@@ -42,8 +42,12 @@ async def refuse_to_hide(mq: Client, topic: str, wanted: Mapping[str, str], addr
     """Raises `ConfigError` if the new rule is stricter at one of these masters, and the topic has messages that are too old for it."""
     if loss := await loss_by(mq.admin, topic, wanted, addresses, partial(reserved_hours, mq)):
         once = ", once they are read" if loss.rule.groups else ""
-        effect = f"lets the broker delete them{once}" if loss.rule.hours is None else f"hides them for ever{once}, and frees no disk"
-        raise ConfigError(f"topic {topic} has {loss.messages:,} messages that are {age_text(loss.age)}; this {effect}: add --yes to do it")
+        effect = (
+            f"lets the broker delete them{once}" if loss.rule.hours is None else f"hides them permanently{once}, and frees no disk space"
+        )
+        raise ConfigError(
+            f"topic {topic} has {loss.messages:,} messages that are {age_text(loss.age)}; this change {effect}: add --yes to do it"
+        )
 
 
 async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addresses: Sequence[str]) -> None:
@@ -51,17 +55,20 @@ async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addr
     rule = await applied_rule(mq.admin, topic, wanted, addresses)
     print(escape_controls(f"its messages are kept {_kept(rule.hours, rule.groups)}"))
     for group in await absent_groups(mq.admin, rule.groups if UNTIL_READ in wanted else ()):
-        print(f"group {group} does not exist yet: no file with a message of {topic} expires until it has read it", file=sys.stderr)
+        print(
+            f"group {group} does not exist yet: no file with a message of {topic} expires until that group has read the message",
+            file=sys.stderr,
+        )
 
 
 def _kept(hours: float | None, groups: tuple[str, ...] | list[str]) -> str:
     """A retention rule in words, to follow "kept". `hours` is None for the broker's own time."""
-    time = "for the broker's time (fileReservedTime)" if hours is None else f"for {time_text(hours)}"
+    time = "for the broker's retention time (fileReservedTime)" if hours is None else f"for {time_text(hours)}"
     return f"{time}, and until read by {', '.join(groups)}" if groups else time
 
 
 def retention_for_people(row: Mapping[str, Any]) -> dict[str, str]:
     """The lines about retention in `trmq topic show`, from a row of `topic_rows`. A topic without a rule of its own has none."""
     lines = {"kept": _kept(row["keep_hours"], row["until_read"])} if row["keep_hours"] or row["until_read"] else {}
-    holders = [f"{amount(one['bytes'])} at {one['broker']} for {one['group'] or 'its time'}" for one in row["held"]]
+    holders = [f"{amount(one['bytes'])} at {one['broker']} for {one['group'] or 'its retention time'}" for one in row["held"]]
     return lines | ({"holds expired files": ", ".join(holders)} if holders else {})

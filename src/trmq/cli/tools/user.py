@@ -74,20 +74,20 @@ def update_user(
     Parameters
     ----------
     password
-        Read a new password from standard input. The old one ends at once.
+        Read a new password from standard input. The old password stops working at once.
     keep_old
         With --password: accept the old password too, so that applications can change one by one.
     drop_old
-        End the old password that --keep-old has kept.
+        Revoke the old password that --keep-old has kept.
     """
     changes_more = super is not None or enabled is not None
     if drop_old:
         if password or keep_old or changes_more:
-            raise ConfigError("--drop-old takes no other change: give it alone")
+            raise ConfigError("--drop-old cannot be combined with another change: give it alone")
         return with_client(lambda mq: mq.admin.access.drop_old_password(user, cluster=cluster), namesrv)
     if keep_old:
         if not password or changes_more:
-            raise ConfigError("--keep-old needs a new password, and takes no other change: give only --password with it")
+            raise ConfigError("--keep-old needs a new password, and cannot be combined with another change: give only --password with it")
         added = _password()
         return with_client(lambda mq: mq.admin.access.add_password(user, added, cluster=cluster), namesrv)
     new = _password() if password else None
@@ -119,7 +119,7 @@ def allow_user(
     ips
         Only from these addresses or networks.
     default
-        The entry counts only where no other one fits.
+        The entry applies only if no other entry matches.
     """
     return with_client(
         lambda mq: mq.admin.access.allow(user, resource, *_words(actions), source_ips=_words(ips), default=default, cluster=cluster),
@@ -137,7 +137,7 @@ def deny_user(
 
 
 def revoke_user(user: str, resource: str, *, default: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
-    """Remove the user's entry for a resource. (mqadmin deleteAcl)"""
+    """Remove the user's policy entry for a resource. (mqadmin deleteAcl)"""
     return with_client(lambda mq: mq.admin.access.revoke(user, resource, default=default, cluster=cluster), namesrv)
 
 
@@ -179,7 +179,7 @@ def export_user(*, broker: BrokerGroup = None, cluster: str | None = None, names
 def convert_user(files: list[Path], /, *, passwords: Path) -> int:
     """Print the accounts of Apache's plain_acl.yml as JSON for `trmq user apply`. This needs no cluster.
 
-    No user gains a right. What cannot be carried over is named on standard error.
+    No user gains a permission. Whatever cannot be converted is reported on standard error.
 
     Example: trmq user convert plain_acl.yml --passwords passwords.json > users.json
 

@@ -70,7 +70,8 @@ def verify(
     down
         Seconds from --kill to --restart, and from --pause to --resume.
     fault
-        The effect of --kill. kill, close: the process ends. os, power: unsynced data is lost too. disk, machine: the store is lost.
+        The effect of --kill. kill, close: the process ends. os, power: unsynced data is lost too.
+        disk, machine: the data directory is lost.
     expect
         The meaning of SEND_OK. master: the master has the message. slave: a slave has it too. auto: slave for a SYNC_MASTER, else master.
     patience
@@ -102,7 +103,7 @@ def verify(
         )
     )
     if report is not None and not report.absolute().parent.is_dir():
-        raise ConfigError(f"--report {report}: there is no folder {report.absolute().parent}")
+        raise ConfigError(f"--report {report}: there is no directory {report.absolute().parent}")
     logging.getLogger("trmq").setLevel(logging.CRITICAL)  # the report lists lost brokers, so the client need not log them
     result = trio.run(_main, plan, client_machine())
     if result is None:

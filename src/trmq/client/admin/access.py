@@ -151,8 +151,8 @@ class Access:
         groups = await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
         if unable := [group for group in groups if not (await self._user_at(groups[group], name)).trmq_old_password]:
             raise ConfigError(
-                f"user {name} has only its old password at {', '.join(unable)}: Apache's brokers and earlier releases of trmq keep "
-                "just one, so upgrade them, or change it without an overlap"
+                f"user {name} has only its old password at {', '.join(unable)}: Apache's brokers and earlier releases of trmq keep only "
+                "one password, so upgrade them, or change the password without keeping the old one"
             )
 
     async def drop_old_password(self, name: str, *, cluster: str | None = None) -> None:
@@ -345,9 +345,9 @@ def _require_masters(groups: Mapping[str, GroupAddresses], outcome: str = "") ->
     for name, members in groups.items():
         if not members:
             remedy = f"start it, or run `trmq ha retire {name}` if it is gone for good; `trmq user export` and `apply` take -b GROUP"
-            problems.append(f"broker group {name} is down, and keeps users of its own: {remedy}")
+            problems.append(f"broker group {name} is down, and each broker group stores its own users: {remedy}")
         elif MASTER not in members:
-            problems.append(f"{name} has no master now, and keeps users of its own: try again later")
+            problems.append(f"{name} has no master now, and each broker group stores its own users: try again later")
     if problems:
         raise ConfigError(outcome + "; ".join(problems))
 

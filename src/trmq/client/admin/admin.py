@@ -302,7 +302,9 @@ class Admin:
         # The topic's present queue count (0 for a new topic), and the number of messages that the new count would hide.
         before, messages = (0, 0) if shrink and queues else await self.hidden(topic, read_queues or queues, cluster=cluster, broker=broker)
         if messages and not shrink:
-            problem = f"topic {topic} has {before} queues on a broker; with {read_queues or queues} consumers would not see {messages:,}"
+            problem = (
+                f"topic {topic} has {before} queues on a broker; with {read_queues or queues} queues, consumers would not see {messages:,}"
+            )
             if read_queues:
                 raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to do it")
             logger.warning("%s of its messages: the other queues get no new ones, and stay readable until you give shrink=True", problem)
@@ -410,7 +412,9 @@ class Admin:
         try:
             await self.name_servers.ask_all(RequestCode.DELETE_TOPIC_IN_NAMESRV, {"topic": topic, **only})
         except NO_ANSWER as error:  # a name server stores no route, so one that is down returns without this one
-            text = "the topic %s is deleted, but a name server that is only cut off may keep its route (%s): if so, delete it again"
+            text = (
+                "the topic %s is deleted, but a name server that is running but unreachable may keep its route (%s): if so, delete it again"
+            )
             logger.warning(text, topic, error)
         self._instance.forget_route(topic)
 
@@ -647,7 +651,8 @@ class Admin:
             with suppress(TrmqError):  # not every client reports its state
                 if (await self.running_info(group, member["clientId"])).get("properties", {}).get("PROP_CONSUMEORDERLY") == "true":
                     return (
-                        f"group {group} consumes in order, so a broker makes its retries dead letters: stop its consumers, or {TO_ORIGIN}"
+                        f"group {group} consumes in order, so a broker turns its retries into dead letters: stop its consumers, or "
+                        f"{TO_ORIGIN}"
                     )
         return None
 

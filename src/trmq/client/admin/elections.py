@@ -108,7 +108,9 @@ class Elections:
         except RemoteRefused as error:
             if not is_unknown_request(error.code, error.remark):
                 raise
-            raise ConfigError(f"the master at {master} is Apache's, and cannot hand over: ask the controller (trmq ha elect)") from None
+            raise ConfigError(
+                f"the master at {master} is Apache's, and cannot transfer leadership: ask the controller (trmq ha elect)"
+            ) from None
         await self._confirm_choice(slave, config)
 
     async def elect(self, slave: str) -> None:
@@ -127,7 +129,9 @@ class Elections:
         slave = await self._instance.proxied.own_address(slave)
         config = await self._slave(slave)
         if not controller_addresses(config):
-            raise ConfigError(f"the broker at {slave} has no controller: in a voting group, the master can hand over (trmq ha transfer)")
+            raise ConfigError(
+                f"the broker at {slave} has no controller: in Raft mode, the master can transfer leadership (trmq ha transfer)"
+            )
         broker_id = int(config["brokerId"])
         await self._at_controller(
             controller_addresses(config),
@@ -261,7 +265,9 @@ class Elections:
         """Return the configuration of a slave. Raises `ConfigError` if the broker is the master, or if its group has no elections."""
         config = await self._config_of(address)
         if "true" not in (config.get("enableControllerMode"), config.get("enableDLegerCommitLog")):
-            raise ConfigError(f"no election chooses the master of the broker at {address}: an operator promotes it (trmq ha promote)")
+            raise ConfigError(
+                f"the broker group at {address} does not elect its master: make a slave the master yourself (trmq ha promote)"
+            )
         if config.get("brokerId") == "0":
             raise ConfigError(f"the broker at {address} is the master of its group already")
         return config

@@ -27,7 +27,7 @@ from trmq.wire.names import is_system_group
 from .tables import BrokerTables, Entry
 
 RATE_MAX = RATES[-1]
-NO_LIMITS_THERE = "those brokers have no limits and pauses; replace them with this release of trmq"
+NO_LIMITS_THERE = "those brokers support no rate limits and no pauses; replace them with this release of trmq"
 Groups: TypeAlias = Mapping[str, GroupAddresses]
 """A broker group whose brokers are all down has no addresses."""
 
@@ -84,7 +84,7 @@ async def set_of_group(instance: Instance, groups: Groups, group: str, name: str
 async def limit_topic(instance: Instance, groups: Groups, topic: str, rate: int | None) -> list[str]:
     """Set a topic's limit of sends a second at each master, or remove it with None. Returns the broker groups that are done."""
     if topic.startswith(RETRY_PREFIX):
-        raise ConfigError(f"{topic} is a retry topic, and no retry is refused: limit the group's consumption instead")
+        raise ConfigError(f"{topic} is a retry topic, and retries cannot be rate-limited: limit the group's consumption instead")
 
     async def change(tables: BrokerTables) -> bool:
         before = await tables.topic(topic)

@@ -117,7 +117,7 @@ class OffsetReset:
         else:
             await self._require_offsets(tables, 0 if config is None else config.write_queue_nums, broadcasts=consumers.broadcasts)
             return True
-        raise Unsupported(None, f"broker {address} cannot move running {which}: {STOP_THEM}")
+        raise Unsupported(None, f"broker {address} cannot reset the offsets of running {which}: {STOP_THEM}")
 
     async def _require_offsets(self, tables: BrokerTables, queue_count: int, *, broadcasts: bool) -> None:
         """Raise unless the group has an offset in each queue. The broker would refuse the reset, when others may have moved already."""
@@ -130,7 +130,7 @@ class OffsetReset:
 
     def _lack_of_offsets(self, address: str) -> str:
         lack = f"group {self.group} has not committed an offset in each queue at broker {address}"
-        return f"{lack}, which that broker needs to move running consumers: wait for their commit, or {STOP_THEM}"
+        return f"{lack}, which that broker needs to reset running consumers: wait for their commit, or {STOP_THEM}"
 
     async def _tell_unlisted(self, address: str) -> None:
         """Let the broker tell the consumers that it does not list for the topic, if there are any.
@@ -176,7 +176,7 @@ class OffsetReset:
         if (found := await offsets.read(queue)) != offset:
             place = f"queue {queue.queue_id} of topic {queue.topic} at broker {queue.broker_name}"
             cause = "a consumer has just started, or none has run since an earlier reset"
-            remedy = "let a consumer run, stop it, and move the group again"
+            remedy = "let a consumer run, stop it, and reset the group again"
             text = f"group {self.group} has the offset {found} instead of {offset} in {place}, because {cause}: {remedy}"
             raise RemoteRefused(ResponseCode.SYSTEM_ERROR, text)
 

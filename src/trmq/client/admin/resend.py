@@ -113,7 +113,7 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
     """
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
     if admin._instance.proxied.has_proxy:
-        raise ConfigError(f"the former voters are standbys, and the proxy leads to none: {FROM_INSIDE}")
+        raise ConfigError(f"the former voters are standbys, and standbys cannot be reached through the proxy: {FROM_INSIDE}")
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
     # The states are read before the tails. A broker saves its tail before it rejoins, so one that has rejoined lists its tail below.
@@ -126,7 +126,7 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
             sources += [Source(address, tail) for tail in decode_body(answer.body, ForcedTailList).tails]
         except (ConnectionLost, RequestTimeout) as error:
             states.pop(address, None)
-            silent.append(f"the broker at {address} may have more, but does not answer ({error}): repeat this when it runs")
+            silent.append(f"the broker at {address} may have more lost messages, but does not answer ({error}): repeat this when it runs")
         except RemoteRefused as error:
             if not is_unknown_request(error.code, error.remark):
                 raise
@@ -135,8 +135,8 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
     elif (missing := _missing(states.values())).difference(without):
         awaited = ", ".join(sorted(missing.difference(without)))
         ids = ",".join(sorted(missing))
-        remedy = f"repeat this when they follow the master, or with `--without {ids}` if their stores are gone for good"
-        report.problems.append(f"brokers that have not rejoined may have more ({awaited}): {remedy}")
+        remedy = f"repeat this when they follow the master, or with `--without {ids}` if their data is lost permanently"
+        report.problems.append(f"brokers that have not rejoined may have more lost messages ({awaited}): {remedy}")
     return [] if report.problems else sorted(sources, key=lambda source: (source.tail.start, -source.tail.end))
 
 
@@ -196,7 +196,7 @@ class _Run:
         self.lost.begin_tail()
         try:
             for position in source.positions:
-                self.progress(f"reading the tail of {source.address}: {position >> 20:,} MiB")
+                self.progress(f"reading the lost messages of {source.address}: {position >> 20:,} MiB")
                 async for _, message in paced(await self._read(source, reader, position)):
                     self.lost.take(message)
             if reader.position < source.positions.stop:
@@ -204,7 +204,10 @@ class _Run:
         except CorruptRecord as error:
             self.damaged.append(source)
             where = f"{source.tail.name} at {source.address} is damaged from byte {reader.position} on ({error})"
-            self.report.problems.append(f"{where}: only another broker's tail can bring the rest, so give this one up after those")
+            self.report.problems.append(
+                f"{where}: the remaining messages can come only from another broker's tail file, so resend from the other brokers first, "
+                "and then give up this file"
+            )
         return range(first, self.lost.taken)
 
     async def send(self, source: Source, number: int, wanted: set[int]) -> None:

@@ -180,8 +180,8 @@ def plan_switch(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     for state in survey.among(voters):
         if state.member not in master.voters and state.log_start > master.log_start:
             raise ConfigError(
-                f"{state.member} lacks the master's oldest messages, which consumers would skip: "
-                "give it the master's disk size and retention, and an empty store; or wait until these messages have expired"
+                f"{state.member} lacks the master's oldest messages, which consumers would skip: give it the master's disk size and "
+                "retention, and an empty data directory; or wait until these messages have expired"
             )
     return SwitchPlan(survey, voters, asks_master=True)
 
@@ -198,7 +198,10 @@ def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
         raise ConfigError(f"the master {survey.master.member} answers: switch without --force, which loses nothing")
     for state in survey.current:
         if state.master:
-            raise ConfigError(f"{state.member} still hears the master {state.master}: switch without --force, from where you reach it")
+            raise ConfigError(
+                f"{state.member} is still in contact with the master {state.master}: switch without --force, from a machine that can "
+                "reach the master"
+            )
     _require_answers(survey, voters)
     if survey.is_forced(voters):
         return SwitchPlan(survey, voters)
@@ -206,9 +209,11 @@ def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     best = listed[0]
     best_of_all = max(survey.states.values(), key=_position)
     if _position(best_of_all) > _position(best):
-        raise ConfigError(f"{best_of_all.member} has a better log than each new voter: add it to the list, or stop it to go on without it")
+        raise ConfigError(
+            f"{best_of_all.member} has a more up-to-date log than each new voter: add it to the list, or stop it to go on without it"
+        )
     if (first := next((state for state in listed if not state.blank), None)) is None:
-        raise ConfigError("each broker of the list has a new store: add one that has been in the group")
+        raise ConfigError("each broker of the list has a new data directory: add a broker that has been in the group")
     # A site that was cut off may have written on. Its log cannot tell since when a later generation has acknowledged other messages.
     is_outdated = generation_of(best.last_epoch) < survey.generation
     safe_until_ms = 0 if is_outdated else max(0, best.complete_until_ms - 1)

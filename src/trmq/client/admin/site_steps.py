@@ -78,7 +78,7 @@ class SwitchSteps:
     async def plan(self, survey: GroupSurvey, voters: list[str], *, force: bool) -> SwitchPlan:
         """Plan the switch, and change nothing. Raises `ConfigError` if it is still impossible after `PATIENCE_S`."""
         if self._instance.proxied.has_proxy:
-            raise ConfigError(f"the proxy leads to no standby: {FROM_INSIDE}")
+            raise ConfigError(f"standbys cannot be reached through the proxy: {FROM_INSIDE}")
         deadline = trio.current_time() + PATIENCE_S
         while True:
             for reason in survey.unable.values():
@@ -117,7 +117,9 @@ class SwitchSteps:
                 seen.add((progress, copied))
                 deadline = trio.current_time() + STALL_S
             elif trio.current_time() >= deadline:
-                raise RequestTimeout(f"no progress for {STALL_S:g} s ({progress}); the brokers go on: see `trmq ha status`, or repeat this")
+                raise RequestTimeout(
+                    f"no progress for {STALL_S:g} s ({progress}); the brokers continue the switch: see `trmq ha status`, or repeat this"
+                )
             survey = await self.survey_again(survey, voters)
         tell(f"done: {survey.progress(voters)}")
 
@@ -142,7 +144,7 @@ class SwitchSteps:
             return survey
         advice = "see `trmq ha status`"
         if plan.forcing is not None:
-            advice = f"if you force another list now, let the broker at {plan.forcing.address} return only with an empty store"
+            advice = f"if you force another list now, let the broker at {plan.forcing.address} return only with an empty data directory"
         raise RequestTimeout(f"no broker has confirmed the switch in {STALL_S:g} s, and it may still take place: {advice}")
 
     async def _request(self, plan: SwitchPlan, survey: GroupSurvey) -> bool:

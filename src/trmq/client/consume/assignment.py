@@ -274,7 +274,7 @@ class Assignment:
         if stored <= cache.stale_to:
             cache.committed = -1
             return True
-        logger.info("%s is taken again: another member has read it up to %d meanwhile", cache.queue, stored)
+        logger.info("%s is assigned to this consumer again: another consumer has read it up to %d meanwhile", cache.queue, stored)
         self.forget(cache)
         self.rebalance_wanted.set()
         return False
@@ -408,7 +408,7 @@ class Assignment:
             now = trio.current_time()
             level = logging.WARNING if now >= self._quiet_until.get(name, now) else logging.DEBUG
             self._quiet_until[name] = now + LOCKS_LOST_TOGETHER
-            text = "group %s: the lock of %s was lost, perhaps with others of that broker; such queues are taken again later"
+            text = "group %s: the lock of %s was lost, perhaps with others of that broker; such queues are locked again later"
             if self.can_ask(cache.queue.topic, self._instance.home(cache.queue)):
                 text += ". If a handler blocks the event loop, run its blocking calls in a thread"
             logger.log(level, text, self._options.group, cache.queue)

@@ -450,7 +450,7 @@ class Consumer(Controls, Generic[V]):
         if cache.dropped:
             cache.free()
         elif self.options.broadcasting:
-            logger.warning("%r failed; a broadcast message is not repeated", message)
+            logger.warning("%r failed; a broadcast message is not retried", message)
             cache.finish(message)
         elif cache.orderly:
             self.redelivery.retry_in_place(message, delay_level)

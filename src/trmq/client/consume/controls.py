@@ -333,7 +333,9 @@ class Controls:
         topics = {subscription.topic for subscription in self.subscriptions}
         for queue in queues:
             if not isinstance(queue, MessageQueue) or queue.topic not in topics:
-                raise ConfigError(f"{queue!r} is no queue of the topics of group {self.group!r}; take one from `queues` or `message.queue`")
+                raise ConfigError(
+                    f"{queue!r} is not a queue of the topics of group {self.group!r}; take one from `queues` or `message.queue`"
+                )
         return queues
 
     def _chosen(self, queues: Sequence[MessageQueue]) -> Sequence[MessageQueue]:
@@ -350,7 +352,7 @@ class Controls:
         """Return the queue's cache. Raises `ConfigError` if this member does not have the queue now."""
         cache = self.assignment.caches.get(queue)
         if cache is None or cache.dropped:
-            raise ConfigError(f"this member of group {self.group!r} does not have {queue} now; `queues` lists those that it has")
+            raise ConfigError(f"this consumer of group {self.group!r} does not have {queue} now; `queues` lists those that it has")
         return cache
 
     def _has_master(self, queue: MessageQueue) -> bool:

@@ -253,7 +253,7 @@ class Notices:
     async def _tell(self, name: str, callback: QueueCallback | None, queues: Sequence[MessageQueue], nursery: trio.Nursery) -> bool:
         """Call a callback whose failure is only logged, and say whether it has returned."""
         if (error := await self._call(name, callback, queues, nursery)) is not None:
-            logger.warning("group %s: %s failed; its queues are given up all the same", self._options.group, name, exc_info=error)
+            logger.warning("group %s: %s failed; its queues are released anyway", self._options.group, name, exc_info=error)
         return error is None
 
     async def _call(

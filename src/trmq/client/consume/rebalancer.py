@@ -213,7 +213,7 @@ class Rebalancer:
         there = [name for name in free if self._assignment.can_ask(topic, name)]
         taken, failures = await ask_each(there, lambda name: self._take_of_one(topic, free[name]))
         for name, error in failures.items():
-            logger.log(log_level(error), "queues of %s at broker %s not taken yet: %s", topic, name, error)
+            logger.log(log_level(error), "the queues of %s at broker %s are not consumed here yet: %s", topic, name, error)
         return sum(len(free[name]) for name in there if taken.get(name)) == len(queues)
 
     async def _take_of_one(self, topic: str, queues: Sequence[MessageQueue]) -> bool:

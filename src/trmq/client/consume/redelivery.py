@@ -71,7 +71,7 @@ class Redelivery:
         if await self._copy(message, delay_level, self.send_back, self.republish):
             message.cache.finish(message)
             return
-        logger.warning("%r could not be given back; it is handed out again in %s s", message, LOCAL_RETRY)
+        logger.warning("%r could not be returned to the broker; it is delivered again in %s s", message, LOCAL_RETRY)
         self.offer_later(message, LOCAL_RETRY)
 
     def retry_in_place(self, message: Delivery, delay_level: int) -> None:
@@ -149,7 +149,7 @@ class Redelivery:
         if with_reason:
             await self._wait_for_retry_route()
         if not await self._copy(message, -1, *with_reason, self.send_back):
-            logger.warning("%r stays in its queue until a broker takes it as a dead letter: %s", message, reason)
+            logger.warning("%r stays in its queue until a broker accepts it as a dead letter: %s", message, reason)
             self.offer_later(message, LOCAL_RETRY)
             return
         logger.warning("%r is a dead letter, in %s%s: %s", message, DLQ_PREFIX, self._options.group, reason)

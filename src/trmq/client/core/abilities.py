@@ -44,7 +44,7 @@ class Need(Enum):
     )
     PRIORITY_SETTINGS = f"is older than RocketMQ 5.4 and has no priority topics and no attributes of groups: leave them out, or {UPGRADE}"
     LITE_SETTINGS = f"is older than RocketMQ 5.5 and has no settings for lite topics: leave them out, or {UPGRADE}"
-    MOVE_ONLINE = f"does not show that it can move running consumers to given offsets: {STOP_THEM}"
+    MOVE_ONLINE = f"does not show that it can reset running consumers to given offsets: {STOP_THEM}"
 
 
 SINCE = {

@@ -53,7 +53,10 @@ QUIET = 1.0
 """Seconds of silence after which a broker that holds pulls gets an empty heartbeat."""
 QUIET_ALONE = 3.0
 """The same for the only broker of a group."""
-UNREACHABLE_HINT = "; if it runs, set its brokerIP1 to an address that this machine can reach (in Docker: the host's, with the same port)"
+UNREACHABLE_HINT = (
+    "; if the broker runs and its port is open to this machine, set its brokerIP1 to an address that this machine can reach (in Docker: "
+    "the host's, with the same port)"
+)
 
 
 @attrs.frozen
@@ -223,7 +226,7 @@ class BrokerHealth:
             if not told and not self._remoting.closed:
                 told = True
                 hint = "" if address in self._met else self._hint(parse_address(address))
-                logger.warning("broker %s does not answer; it is asked again until it does%s", address, hint)
+                logger.warning("broker %s does not answer; the client keeps trying until it answers%s", address, hint)
             # A quick failure means that the machine refuses the connection. A slow one means that the machine is silent.
             (self._refuses.add if trio.current_time() - asked < QUIET else self._refuses.discard)(address)
             silent = silent + 1 if conn is not None and conn is self._remoting.connected(address) else 0

@@ -172,7 +172,7 @@ class NameServers:
             self._look_at = -math.inf
         if self._has_routes() and not self._silent:  # without routes the caller fails, and its error says enough
             self._silent = True
-            logger.warning("no name server answers (%s); going on with the routes known so far: %s", names, error)
+            logger.warning("no name server answers (%s); continuing with the routes known so far: %s", names, error)
         return ConnectionLost(f"{NO_NAME_SERVER} ({names}): {error}{REMEDY}", definite=True)
 
     async def _ask_one(self, address: Address, code: int, fields: Mapping[str, str] | None, body: bytes, timeout: float) -> Command:

@@ -106,5 +106,5 @@ def _checked(answer: Command) -> Command:
     if answer.code == ResponseCode.SUCCESS:
         return answer
     if ADMIN_PORT in answer.ext:
-        raise ConfigError(f"the broker takes this request at its adminListenPort, which the proxy does not forward: {FROM_INSIDE}")
+        raise ConfigError(f"the broker accepts this request only at its adminListenPort, which the proxy does not forward: {FROM_INSIDE}")
     raise RemoteRefused(answer.code, answer.remark)

@@ -29,7 +29,7 @@ class OnlyApacheProxy(ConfigError):
     """The client has Apache's proxy in place of a name server, and a call needs more than that proxy does."""
 
     def __init__(self, where: str) -> None:
-        super().__init__(f"{where} is Apache's proxy, which lacks this call: {PAST_THE_PROXY}")
+        super().__init__(f"{where} is Apache's proxy, which does not support this call: {PAST_THE_PROXY}")
 
 
 def is_before(answer: Command, version: int) -> bool:
@@ -49,9 +49,9 @@ def unsupported(where: str, code: int, answer: Command) -> Unsupported:
     """The error for the answer REQUEST_CODE_NOT_SUPPORTED to a request with this `code`."""
     said = f"{(answer.remark or 'refused').strip()} (code {answer.code})"
     if not is_before(answer, VERSION_LITE):
-        reason = f"lacks this call: use trmq's broker, or {PAST_THE_PROXY}"
+        reason = f"does not support this call: use trmq's broker, or {PAST_THE_PROXY}"
     elif is_trmqs_own(code):
-        reason = "lacks this call: use trmq's broker"
+        reason = "does not support this call: use trmq's broker"
     elif is_before(answer, VERSION_5):
         reason = f"is older than RocketMQ 5: {UPGRADE}"
     else:

@@ -34,7 +34,7 @@ class GroupMembership:
     def refuse_second(self) -> None:
         """Raise `ConfigError` if this client is a member of the group already. Brokers know a member by its client id."""
         if self._group in self._instance.consumers:
-            remedy = "let several tasks share it, or open another trmq.connect() for a second member"
+            remedy = "let several tasks share it, or open another trmq.connect() for a second consumer"
             raise ConfigError(f"this client has a consumer of group {self._group!r} already: {remedy}")
 
     def join(self) -> None:

@@ -105,8 +105,8 @@ class StallWarnings:
         elif now - self._taken_by >= HANGING:
             self._tell(
                 "busy",
-                f"group {self._group} has {waiting} messages waiting here, and took none for {HANGING / 60:.0f} minutes: "
-                "all its handlers are busy; set a time limit on calls that may hang",
+                f"group {self._group} has {waiting} messages waiting here, and has handled none for {HANGING / 60:.0f} minutes: all its "
+                "handlers are busy; set a time limit on calls that may hang",
             )
         for cache in caches:
             if cache.full and not (cache.suspended and cache.pending) and now - max(cache.last_taken, cache.last_pull) >= UNDECIDED:

@@ -81,7 +81,7 @@ class PopDecisions:
         instance = self._requests.instance
         lane = (message.queue.broker_name, dead)
         if instance.remoting.closed:
-            logger.warning("%r was decided after its client had closed: it comes again", message)
+            logger.warning("%r got its ack or nack after its client had closed: it will be delivered again", message)
             return _Waiting()
         if lane not in self._waiting:
             self._waiting[lane] = _Waiting()
@@ -104,4 +104,4 @@ class PopDecisions:
         try:
             await request()
         except TrmqError as error:
-            logger.warning("an ack or nack of group %s had no effect, so messages may come again: %s", self._requests.group, error)
+            logger.warning("an ack or nack of group %s had no effect, so messages may be delivered again: %s", self._requests.group, error)

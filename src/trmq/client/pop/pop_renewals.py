@@ -89,7 +89,9 @@ class PopRenewals:
                 continue  # the job has outlasted its client, which starts no more tasks
             if trio.current_time() > limit:
                 logger.warning(
-                    "%r has no ack or nack after renew_for=%g s: it is renewed no more, and comes again", message, self._renew_for
+                    "%r has no ack or nack after renew_for=%g s: its invisible time is no longer renewed, and it will be delivered again",
+                    message,
+                    self._renew_for,
                 )
             else:
                 self._under_way[message] = []
@@ -101,7 +103,7 @@ class PopRenewals:
         try:
             await self._requests.change(message, self._invisible_ms, max(API_TIMEOUT, self._invisible_ms / 1000))
         except TrmqError as error:
-            logger.warning("the invisible time of %r was not renewed, so it may come again: %s", message, error)
+            logger.warning("the invisible time of %r was not renewed, so it may be delivered again: %s", message, error)
         else:
             if not self._under_way[message]:
                 self._schedule(message, limit)

@@ -203,7 +203,7 @@ class Checkers:
         finally:
             self._waiting_bytes -= size
         if found is False and not own:
-            logger.warning("transaction %s may be another checker's, so it is not rolled back: give each service its own group=", key)
+            logger.warning("transaction %s may belong to another checker, so it is not rolled back: give each service its own group=", key)
         elif isinstance(found, bool):
             outcome = TRANSACTION_COMMIT if found else TRANSACTION_ROLLBACK
             answer = EndTransaction(

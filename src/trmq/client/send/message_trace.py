@@ -108,7 +108,7 @@ class MessageTrace:
     def _add(self, kind: str, message_id: str, keys: str | None, group: str, **values: object) -> None:
         record = encode_trace(kind, message_id=message_id, keys=keys, group=short_name(self._instance.namespace, group), **values)
         if self._chars + len(record) > BUFFER_CHARS_MAX:
-            self._dropped("they come faster than the brokers take them")
+            self._dropped("they are produced faster than the brokers accept them")
             return
         self._chars += len(record)
         self._records.append((record, f"{message_id} {keys or ''}"[: KEY_CHARS_MAX // 2].replace("\x01", " ").split()[: KEYS_MAX // 2]))

@@ -24,7 +24,9 @@ async def recall_message(sender: Sender, sent: SendResult | str, timeout: float 
     text = sent.recall_handle if isinstance(sent, SendResult) else sent
     if not text or (handle := RecallHandle.decode(text)) is None:
         rule = "only a send with a `delay` or a `deliver_at` in the future gets one"
-        raise MessageIllegal(f"{text!r} is no recall handle: {rule}; if it had that at an Apache before 5.3.2, {UPGRADE}")
+        raise MessageIllegal(
+            f"{text!r} is not a recall handle: {rule}; if the send had one of these and the broker is Apache's before 5.3.2, {UPGRADE}"
+        )
     deadline = trio.current_time() + (sender.timeout if timeout is None else timeout)
     with sender.in_use(f"recall of {handle.unique_key}"):
         while True:

@@ -97,7 +97,9 @@ class Transaction:
                     raise
                 logger.warning("the end of transaction %s is not confirmed, so the checker may be asked: %s", self.message_id, error)
         elif outcome != self._outcome:
-            raise ValueError(f"transaction {self.message_id} has the other outcome already: call only one of commit and rollback")
+            raise ValueError(
+                f"transaction {self.message_id} has already ended with the opposite outcome: call only one of commit and rollback"
+            )
         return self._confirmed
 
     async def _tell(self, outcome: int) -> None:

@@ -127,7 +127,7 @@ class ConsumerOptions:
         limit = self.max_reconsume_times
         dead = f"a dead letter, in {DLQ_PREFIX}{self.group}"
         if self.broadcasting:
-            return "a broadcast message is not repeated"
+            return "a broadcast message is not retried"
         if limit is not None:
             return f"that was its last try: it is {dead}" if times >= limit else "it comes back later"
         if self.orderly:

@@ -68,12 +68,16 @@ class StartFile:
         configured = {one.access_key for one in config.configured_users}
         for name, user in file.users.items():
             if not config.authentication_enabled:
-                raise file.document.error(("users",), "users need authenticationEnabled=true: set that, or remove them from the file")
+                raise file.document.error(
+                    ("users",), "users need authenticationEnabled=true: add that setting, or remove the users from the file"
+                )
             if name in configured and user != User(name, is_super=True):
                 raise file.document.error(("users", name), f"the user {name} {ONLY_AS_CONFIGURED}")
             if name not in self._passwords and name not in configured:
                 remedy = f'set definitionsPasswordsFile to a file with {{"{name}": "PASSWORD"}}'
-                raise file.document.error(("users", name), f"a new store would lack the user {name}, which needs a password: {remedy}")
+                raise file.document.error(
+                    ("users", name), f"a broker with a new data directory would lack the user {name}, which needs a password: {remedy}"
+                )
 
     def _left_out(self, broker: str) -> Iterator[str]:
         """Yield notes that name the topics and consumer groups that `only_on` keeps from this broker group.
@@ -84,7 +88,7 @@ class StartFile:
             others = [f"{name} ({', '.join(one.only_on or ())})" for name, one in entries.items() if not one.belongs_on(broker)]
             if others:
                 more = f" and {len(others) - NAMED_MAX:,} more" if len(others) > NAMED_MAX else ""
-                yield f"{ONLY_ON} keeps these {section} from broker group {broker}: {', '.join(others[:NAMED_MAX])}{more}"
+                yield f"{ONLY_ON} excludes these {section} from broker group {broker}: {', '.join(others[:NAMED_MAX])}{more}"
 
     async def apply_if_elected(self, broker: Starting, forwards: Callable[[], bool]) -> None:
         """Wait until this broker is the master, and apply the file if it is the first master that it knows of.
@@ -132,7 +136,7 @@ class StartFile:
                 for step in plan.steps:
                     await step.run()
                     if step.replaces_limit:
-                        logger.warning("%s has replaced a rate limit; to keep a limit, put it into that file: %s", name, step.text)
+                        logger.warning("%s has replaced a rate limit; to keep a limit, put the limit into that file: %s", name, step.text)
             except TrmqError as error:
                 return error
             logger.info("the definitions of %s are applied, with %d changes", name, len(plan.steps))

@@ -103,8 +103,8 @@ class Document:
     def _unknown(self, place: Place, key: str, known: Collection[str]) -> ConfigError:
         """Make the error for an unknown key. It suggests the most similar known key, or else lists all."""
         near = get_close_matches(key.lower(), known, 1)
-        remedy = f"did you mean {near[0]}?" if near else f"known are {', '.join(known)}"
-        return self.error((*place, key), f"{key[:128]!r} is no key of {_words(place)}; {remedy}")
+        remedy = f"did you mean {near[0]}?" if near else f"the known fields are {', '.join(known)}"
+        return self.error((*place, key), f"{key[:128]!r} is not a field of {_words(place)}; {remedy}")
 
     def _misfit(self, place: Place, error: BaseException) -> ConfigError:
         """Turn an error of cattrs into one that names the first wrong value and its line.

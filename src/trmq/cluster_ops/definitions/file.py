@@ -96,7 +96,7 @@ def _definition(document: Document, kind: Kind, name: str) -> Definition:
 
 def belongs_to_brokers(document: Document, kind: Kind, name: str) -> ConfigError:
     """The error for an entry that names one of the brokers' own topics or consumer groups."""
-    return document.error((kind.section, name), f"the brokers make and keep the {kind.word} {name} themselves: remove it from the file")
+    return document.error((kind.section, name), f"the brokers create and manage the {kind.word} {name} themselves: remove it from the file")
 
 
 def _settings(document: Document, kind: Kind, place: Place, *further: str) -> Settings:
@@ -121,7 +121,9 @@ def _check_value(key: str, value: Any, values: object) -> None:
         raise ConfigError(f"retry_policy is not valid: {problem}")
     for name, text in value.items() if key == "attributes" else ():
         if name.startswith(STATE_PREFIX):
-            raise ConfigError(f"the attribute {name[:128]} is a state of one broker group, and no definition: remove it")
+            raise ConfigError(
+                f"the attribute {name[:128]} describes the state of one broker group, and cannot be defined in a file: remove it"
+            )
         if name.startswith(("+", "-")):
             raise ConfigError(f"write the attribute {name[:128]!r} without + or - before its name")
         if "," in str(text):

@@ -73,26 +73,32 @@ def convert(files: Sequence[AclFile]) -> Conversion:
 def _check(account: Account, repeats: Sequence[Account]) -> None:
     """Raise `ConfigError` if the account cannot become a user. `repeats` are the later accounts of its name."""
     if min(len(account.name), len(account.password)) < KEY_CHARS_MIN:
-        raise ConfigError(f"Apache takes only an accessKey and a secretKey of {KEY_CHARS_MIN} or more characters; use `trmq user create`")
+        raise ConfigError(f"Apache accepts only an accessKey and a secretKey of {KEY_CHARS_MIN} or more characters; use `trmq user create`")
     if not account.password.strip() or len(account.password.encode(errors="replace")) > PASSWORD_BYTES_MAX:
         raise ConfigError(f"give it a password that is not blank, and has at most {PASSWORD_BYTES_MAX} bytes")
     for other in repeats:
         if attrs.evolve(other, place=account.place) != account:
-            raise ConfigError(f"{other.place} has it too, and Apache takes the first at a start but the last after an edit; remove one")
+            raise ConfigError(
+                f"{other.place} has the same account, and Apache uses the first at a start but the last after an edit; remove one of them"
+            )
 
 
 def _user(account: Account, notes: list[str]) -> WrittenUser:
     """Translate one account. Each of the added `notes` continues a sentence that begins with the account."""
     if account.is_ambiguous:
-        notes.append("has an accessKey or a secretKey that Apache may read as a number or a date: it is kept as written, so try a client")
+        notes.append(
+            "has an accessKey or a secretKey that Apache may read as a number or a date: it is kept as written, so test it with a client"
+        )
     if account.addresses.strip():
-        notes.append(f"loses whiteRemoteAddress: from {account.addresses}, it now needs its password and its rights too")
+        notes.append(f"loses whiteRemoteAddress: from {account.addresses}, it now needs its password and its permissions too")
     if account.admin.lower() in YES:
         if not account.topic_perms and not account.group_perms:
             return WrittenUser(super=True)
-        notes.append('is no admin any more, because Apache 4.9 holds it to its topicPerms and groupPerms: to allow all, set "super": true')
+        notes.append(
+            'is not an admin any more, because Apache 4.9 restricts it to its topicPerms and groupPerms: to allow all, set "super": true'
+        )
     elif account.admin.lower() not in NO:
-        notes.append('is no admin, because admin is neither true nor false: to allow all, set "super": true')
+        notes.append('is not an admin, because admin is neither true nor false: to allow all, set "super": true')
     return WrittenUser(policies=list(_entries(account, notes)))
 
 
@@ -104,11 +110,11 @@ def _entries(account: Account, notes: list[str]) -> Iterator[WrittenEntry]:
     for (kind, name), perm in _named_perms(account).items():
         resource = f"{kind}:{name}"
         if (check_topic if kind == "Topic" else check_group)(name) is not None:
-            notes.append(f"loses its entry for {resource!r}, which fits no name: Apache has no patterns here")
+            notes.append(f"loses its entry for {resource!r}, which matches no name: Apache has no patterns here")
             continue
         actions = _actions(kind, perm, resource, notes)
         if actions and kind == "Topic" and is_internal(name):
-            notes.append(f"loses its right to {resource}: only a Super user may use that topic")
+            notes.append(f"loses its permission for {resource}: only a Super user may use that topic")
         elif not actions:
             yield WrittenEntry(resource, ["All"], "Deny")
         else:
@@ -132,5 +138,5 @@ def _named_perms(account: Account) -> dict[tuple[str, str], str]:
 def _actions(kind: str, perm: str, subject: str, notes: list[str]) -> list[str]:
     """The actions that a right allows on a topic or a group."""
     if perm not in ACTIONS:
-        notes.append(f"gets nothing from {perm[:40]!r} for {subject}, which Apache reads as DENY: the rights are PUB, SUB and PUB|SUB")
+        notes.append(f"gets nothing from {perm[:40]!r} for {subject}, which Apache reads as DENY: the permissions are PUB, SUB and PUB|SUB")
     return [action for action in ACTIONS.get(perm, []) if kind == "Topic" or action == "Sub"]

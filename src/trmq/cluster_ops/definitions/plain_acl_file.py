@@ -87,7 +87,7 @@ class AclFile:
     def _perm(self, node: yaml.Node) -> tuple[str, str]:
         parts = [part.strip(BLANKS) for part in self._text(node).split("=") if part] if isinstance(node, yaml.ScalarNode) else []
         if len(parts) != 2:
-            raise ConfigError(f"{self._place(node)} has no name with a right: write it as `- orders=PUB|SUB`")
+            raise ConfigError(f"{self._place(node)} has no name with a permission: write it as `- orders=PUB|SUB`")
         return parts[0], parts[1]
 
     def _members(self, node: yaml.Node, keys: tuple[str, ...]) -> dict[str, yaml.Node]:
@@ -120,7 +120,7 @@ class AclFile:
         # A line with too much indentation becomes a part of the value above it. Names and addresses are printed, and it may be a password.
         if node.start_mark.line != node.end_mark.line or "secretKey:" in node.value:
             remedy = "write each value on one line, indent the keys of an account alike, and put a space after each colon"
-            raise ConfigError(f"{self._place(node)} has a value that takes in another line or key: {remedy}")
+            raise ConfigError(f"{self._place(node)} has a value that continues into another line or key: {remedy}")
         return str(node.value)
 
     def _place(self, node: yaml.Node) -> str:

@@ -119,7 +119,7 @@ class Plan:
         wanted = checked_config(self._file, kind, name, master.name, present)
         wanted = _storable(kind, master, wanted, present or kind.config(name), lacking)
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig) and _opens_too_soon(present, wanted):
-            self.notes.append(f"{subject} stays read-only on {master.name}, until `trmq cluster add` or `drain` opens it")
+            self.notes.append(f"{subject} stays read-only on {master.name}, until `trmq cluster add` or `drain` makes it writable")
             wanted = replace(wanted, perm=wanted.perm & ~WRITE)
         # The broker has created this consumer group automatically, and would delete it when idle. Writing it, even unchanged, keeps it.
         kept = "keep it when it is idle" if kind is GROUP and name in master.expiring_groups else ""
@@ -170,9 +170,9 @@ class Plan:
         if not (count := await internals.count_before(await self._queues(master, name), before_ms, address)):
             return ""
         messages = f"{count_of(count, 'message')} {age_text(age)}"
-        problem = f"has {messages} on {master.name}, which the file's retention gives up for ever"
+        problem = f"has {messages} on {master.name}, which the file's retention discards permanently"
         self._hides(name, problem, f"give it its present {RESERVE_TIME} and {UNTIL_READ}")
-        return f"; this gives up {messages} for ever"
+        return f"; this discards {messages} permanently"
 
     def _unread_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
         """Say how many queues would take messages that no consumer reads, and record that in `hiding`.
@@ -184,9 +184,9 @@ class Plan:
         was_so = present.read_queue_nums <= read and written <= present.write_queue_nums
         if written <= read or was_so:
             return ""
-        problem = f"would take messages in {written} queues on {master.name}, and consumers would read only {read}"
+        problem = f"would accept messages in {written} queues on {master.name}, and consumers would read only {read}"
         self._hides(wanted.topic_name, problem, "remove read_queues")
-        return f"; consumers do not read {written - read} of the queues that take messages"
+        return f"; consumers do not read {written - read} of the queues that accept messages"
 
     def _moved_keys(self, present: TopicConfig, wanted: TopicConfig) -> str:
         """Warn if an ordered topic gets another number of write queues.

@@ -78,7 +78,7 @@ def read_users(path: Path) -> Users:
     """Read and check a file that has only users. Raises `ConfigError`."""
     document = Document(path)
     if "users" not in document.members((), ("users",)):
-        raise ConfigError(f"{document.name} lacks the key users: `trmq user export` shows the form")
+        raise ConfigError(f"{document.name} lacks the field users: `trmq user export` shows the format")
     return users_in(document)
 
 
@@ -99,7 +99,7 @@ def checked_user(name: str, written: WrittenUser) -> User:
     for one in written.policies:
         entry = checked_entry(PolicyEntryInfo(one.actions, one.decision, one.resource, one.ips), "Default" if one.default else None)
         if any(char.isspace() for char in entry.resource):
-            raise ConfigError(f"the resource {entry.resource!r} has a space, so it fits no name: remove the space")
+            raise ConfigError(f"the resource {entry.resource!r} has a space, so it matches no name: remove the space")
         if entries.setdefault(entry.key, entry) != entry:
             raise ConfigError(f"there are two entries for {entry.resource}: give one")
     if written.send_rate is not None and written.send_rate not in RATES:
@@ -114,7 +114,7 @@ def read_passwords(path: Path) -> dict[str, str]:
     """Read a file that maps the names of users to their passwords. Raises `ConfigError`, which never shows a password."""
     document = Document(path)
     if not isinstance(data := document.data, dict):
-        raise ConfigError(f'{document.name} is no JSON object: write it as {{"NAME": "PASSWORD"}}')
+        raise ConfigError(f'{document.name} is not a JSON object: write it as {{"NAME": "PASSWORD"}}')
     for name, password in data.items():
         if not (isinstance(password, str) and password.strip() and len(password.encode()) <= PASSWORD_BYTES_MAX):
             raise document.error((name,), f"the password of {name[:128]!r} must be text in quotes, with 1 to {PASSWORD_BYTES_MAX} bytes")

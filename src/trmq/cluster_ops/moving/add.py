@@ -89,14 +89,14 @@ async def add_group(session: MoveContext, name: str, *, like: str | None = None,
     groups = await session.patiently(lambda: session.groups(names))
     _tell_differences(session, groups[name], [groups[model] for model in models])
     if has_consumers:
-        await session.wait(session.routes_s * (1 + REBALANCE_SHARE), "consumers find the new queues")
+        await session.wait(session.routes_s * (1 + REBALANCE_SHARE), "waiting for consumers to find the new queues")
         await session.patiently(prepare)  # a failover may have lost a definition meanwhile
     await change_routes(session, names, plan, in_order, ordered)
     await finish_moves(session, [name])
     new = (await session.patiently(lambda: session.groups([name])))[name]
     if ordered is Ordered.later and in_order:
-        session.report.say(f"{name} takes no sends of {listed(in_order)} until their present groups are drained")
-    session.report.say(f"{name} takes sends of {listed([topic for topic in new.users_topics if new.takes(topic)]) or 'no topic yet'}")
+        session.report.say(f"{name} receives no sends for {listed(in_order)} until the present broker groups of these topics are drained")
+    session.report.say(f"{name} receives sends for {listed([topic for topic in new.users_topics if new.takes(topic)]) or 'no topic yet'}")
 
 
 def _models(groups: Groups, name: str, like: str | None) -> list[BrokerGroup]:
@@ -207,6 +207,8 @@ def _tell_differences(session: MoveContext, new: BrokerGroup, models: Sequence[B
     everywhere = _topics_of(list(models))
     static = {topic for model in models for topic in model.static_topics}
     if partly := {topic for model in models for topic in model.users_topics} - everywhere.keys() - new.topics.keys() - static:
-        session.report.say(f"{new.name} does not get {listed(partly)}, which only some groups have: --like GROUP adds those of that group")
+        session.report.say(
+            f"{new.name} does not get {listed(partly)}, which only some broker groups have: --like GROUP adds the topics of that group"
+        )
     if static:
         session.report.say(f"{new.name} does not get the static topics {listed(static)}: use `mqadmin remappingStaticTopic`")

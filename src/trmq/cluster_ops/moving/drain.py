@@ -65,7 +65,9 @@ async def drain_groups(session: MoveContext, drained: Sequence[str], options: Dr
     Raises `ConfigError`, either before any change or from `end_pause`.
     """
     if not options.move_timers_after_s >= MOVE_AFTER_MIN_S:
-        raise ConfigError(f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a timer may be due while it is moved")
+        raise ConfigError(
+            f"--move-timers-after must be at least {MOVE_AFTER_MIN_S:.0f} s, or a scheduled message may become due while it is moved"
+        )
     await session.check_names(drained)
     await session.internals.name_servers.require_right_to_change()
     groups = await session.patiently(session.groups)
@@ -79,11 +81,13 @@ async def drain_groups(session: MoveContext, drained: Sequence[str], options: Dr
             await session.patiently(partial(_check_offsets, session, broker.name))
             await _check_key_indexes(broker, _others(groups, drained))
     if options.force:
-        session.report.say("warning: with --force, the drain waits for no broadcasting consumer, and copies also without a key index")
+        session.report.say(
+            "warning: with --force, the drain waits for no broadcasting consumer, and copies messages even to brokers without a key index"
+        )
     plan = partial(_plan, drained)
     in_order = await check_order(session, list(groups), plan, options.ordered, force=options.force)
     await change_routes(session, list(groups), plan, in_order, options.ordered, force=options.force)
-    session.report.say(f"the routes send no producer to {listed(drained)} any more")
+    session.report.say(f"the routes direct no producer to {listed(drained)} any more")
     await Drain(session, drained, options).run()
 
 
@@ -104,7 +108,7 @@ async def undo_drain(session: MoveContext, names: Sequence[str], ordered: Ordere
     # The operator may need these groups just because another one is down. So all groups must answer only if sends are to be paused.
     everyone = list(await session.patiently(partial(session.groups, None if ordered is Ordered.pause else names)))
     await change_routes(session, everyone, plan, await check_order(session, everyone, plan, ordered), ordered)
-    session.report.say(f"the routes send producers to {listed(names)} again")
+    session.report.say(f"the routes direct producers to {listed(names)} again")
     await finish_moves(session, names)
 
 
@@ -121,11 +125,14 @@ async def finish_moves(session: MoveContext, names: Sequence[str]) -> None:
         return await session.absent(groups)
 
     if absent := await session.patiently(step):
-        session.report.say(f"warning: if a drain was interrupted, {listed(absent)} may have copies of timers; repeat this when it is back")
+        session.report.say(
+            f"warning: if a drain was interrupted, {listed(absent)} may have copies of scheduled messages; repeat this command when that "
+            "broker group is back"
+        )
 
 
 def _show_scan(session: MoveContext, left: int) -> None:
-    session.report.status(f"reading timers: {left:,} to go")
+    session.report.status(f"reading scheduled messages: {left:,} to go")
 
 
 def _peers(groups: Groups, source: BrokerGroup) -> list[BrokerGroup]:
@@ -147,11 +154,11 @@ async def _plan(drained: Collection[str], groups: Groups) -> RouteChange:
             new_homes.setdefault(other.name, set()).update(await other.prepared(homeless))
         if homeless := homeless.difference(*new_homes.values()):
             raise ConfigError(
-                f"nothing was changed: no other broker group takes sends of {listed(homeless)}; "
-                f"run `trmq cluster add OTHER --like {name}` first"
+                f"nothing was changed: no other broker group accepts sends for {listed(homeless)}; run `trmq cluster add OTHER --like "
+                f"{name}` first"
             )
     if not _others(groups, drained):
-        raise ConfigError("nothing was changed: no other broker group takes sends; start one, and run `trmq cluster add` for it")
+        raise ConfigError("nothing was changed: no other broker group accepts sends; start one, and run `trmq cluster add` for it")
     return attrs.evolve(change, new_homes=new_homes)
 
 
@@ -175,7 +182,7 @@ async def _check_countable(broker: BrokerGroup) -> None:
     for found, problem in (
         (broker.static_topics, "has queues of the static topics {}: move them with `mqadmin remappingStaticTopic`"),
         (used.intersection(compacted), "has the latest values of the compaction topics {}: send them again after the drain"),
-        (used.intersection(lite), "cannot count the lag of the lite topics {}: see that their consumers have read them"),
+        (used.intersection(lite), "cannot count the lag of the lite topics {}: make sure that their consumers have read them"),
         (keys, "does not show what it keeps in RocksDB ({}): wait until that is delivered"),
     ):
         if found:
@@ -193,8 +200,8 @@ async def _check_key_indexes(source: BrokerGroup, others: Sequence[BrokerGroup])
         letters = await source.spans([topic for topic in source.topics if topic.startswith(DLQ_PREFIX)])
         if any(letters.values()) or await source.span(TIMER_TOPIC, 0):
             raise ConfigError(
-                f"nothing was changed: {listed(lacking)} has no key index, so after an interruption the timers and dead letters of "
-                f"{source.name} would be copied twice; set messageIndexEnable=true there, or give --force"
+                f"nothing was changed: {listed(lacking)} has no key index, so after an interruption the scheduled messages and dead "
+                f"letters of {source.name} would be copied twice; set messageIndexEnable=true there, or give --force"
             )
 
 
@@ -283,13 +290,13 @@ class Drain:
         written = {topic for watch in self._watches.values() for topic, at in watch.grew_at.items() if now - at < WRITTEN_S}
         parts = [str(remains)] if total else []
         if written:
-            parts.append(f"still written: {listed(written, 3)}")
+            parts.append(f"still receiving messages: {listed(written, 3)}")
         elif quiet_left_s > 0:
             parts.append(f"waiting for late sends: {quiet_left_s:.0f} s")
         parts += [watch.timers.obstacle for watch in self._watches.values() if watch.timers.obstacle]
         if remains.counts[BROADCASTS]:
             behind = {member for seen in self._broadcasters.values() for member in seen.behind()}
-            parts.append(f"broadcasting to {listed(behind, 2)}; --force would not wait")
+            parts.append(f"waiting for the broadcasting consumers {listed(behind, 2)}; --force would not wait")
         self._most = max(self._most, total)
         self._session.report.status("; ".join(parts) or "nothing remains", 1 - total / self._most)
         return not total and quiet_left_s <= 0
@@ -338,7 +345,10 @@ class Drain:
         await timers.end_recalls(move.source, far, self._session.report.say)
         await timers.move(move._replace(leads_ms=leads), homes, far_ms, on_moved)
         if skewed:
-            timers.obstacle = f"no timer moves to {listed(skewed)}, whose clock differs from that of {move.source.name}: synchronise them"
+            timers.obstacle = (
+                f"no scheduled message is moved to {listed(skewed)}, whose clock differs from that of {move.source.name}: synchronise the "
+                "clocks"
+            )
 
     def _far_ms(self, timers: PendingTimers) -> float:
         """The time (ms since the epoch) after which a timer must be due to be moved.
@@ -365,7 +375,7 @@ class Drain:
             lines += await _left_behind(groups[name], self._watches[name].spans or {}, self._broadcasters[name])
             await set_mark(self._session.internals, name)
         if self._moved[TIMERS]:
-            lines.append(f"timers moved: {self._moved[TIMERS]:,}; they cannot be recalled any more")
+            lines.append(f"timers moved: {self._moved[TIMERS]:,}; these scheduled messages cannot be recalled any more")
         if self._moved[DEAD_LETTERS]:
             lines.append(f"dead letters moved: {self._moved[DEAD_LETTERS]:,}")
         for line in [*lines, *(f"{name} is drained: stop its brokers, and run `trmq ha retire {name}`" for name in self._names)]:
@@ -383,17 +393,22 @@ async def _left_behind(broker: BrokerGroup, spans: Spans, broadcasters: Broadcas
     for lag in await lags_of(broker, spans):
         skipped[lag.group] += lag.size
     for group, count in sorted(skipped.items()):
-        found.append(f"warning: group {group} has a lag of {count:,} in {broker.name}; if it has clustering members, let them catch up")
+        found.append(
+            f"warning: group {group} has a lag of {count:,} in {broker.name}; if it has consumers in clustering mode, let them catch up"
+        )
     if behind := broadcasters.behind():
-        found.append(f"warning: the broadcasting members {listed(behind)} have not finished the messages of {broker.name}")
+        found.append(f"warning: the broadcasting consumers {listed(behind)} have not finished the messages of {broker.name}")
     if broadcasters.lags:
-        found.append(f"warning: if the broadcasting groups {listed(broadcasters.lags)} have stopped members, let these catch up first")
+        found.append(f"warning: if the broadcasting groups {listed(broadcasters.lags)} have stopped consumers, let these catch up first")
     stopped = {group for group, online in (await broker.consumers()).items() if not online.client_ids}
     if unknown := stopped.difference(broadcasters.lags, *readers.values()):
         found.append(
-            f"warning: the groups {listed(unknown)} are stopped and have no offsets; if they broadcast, let them catch up before you stop "
-            f"{broker.name}"
+            f"warning: the consumer groups {listed(unknown)} are stopped and have no offsets; if they broadcast, let them catch up before "
+            f"you stop {broker.name}"
         )
     if given_up := await broker.span(CHECK_MAX_TOPIC, 0):
-        found.append(f"warning: {len(given_up):,} transactions that had too many checks stay in {broker.name}, in {CHECK_MAX_TOPIC}")
+        found.append(
+            f"warning: {len(given_up):,} transactions that exceeded the maximum number of checks stay in {broker.name}, in "
+            f"{CHECK_MAX_TOPIC}"
+        )
     return found

@@ -42,7 +42,9 @@ class Lease:
         if (now := trio.current_time()) < self._renewed_at + RENEW_S:
             return
         if -inf < self._renewed_at < now - SAFE_S:
-            raise RequestTimeout(f"the drain of {self._source.name} has stood still, and looks for its copies again")
+            raise RequestTimeout(
+                f"the drain of {self._source.name} was stalled for too long, so it checks again which messages it has copied"
+            )
         answer = await self._source.ask(RequestCode.LOCK_BATCH_MQ, {}, self._body)
         if not decode_body(answer.body, LockBatchResponseBody).lock_ok_mq_set:
             remark = f"another drain of {self._source.name} is moving messages, or was killed less than a minute ago"

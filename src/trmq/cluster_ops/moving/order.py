@@ -88,8 +88,8 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
     """
     if others := {broker.name for broker in takers if not broker.separates_routes}:
         raise ConfigError(
-            f"nothing was changed: only trmq's present release can pause sends, and {listed(others)} would take some of {listed(topics)}; "
-            "add trmq's groups with --ordered later, then drain all others in one command with --ordered pause"
+            f"nothing was changed: only trmq's present release can pause sends, and {listed(others)} would receive some sends of "
+            f"{listed(topics)}; add trmq's groups with --ordered later, then drain all others in one command with --ordered pause"
         )
     for broker in groups.values():
         for topic, readers in sorted((await readers_of([broker])).items()):
@@ -110,11 +110,11 @@ async def check_send_backs(broker: BrokerGroup) -> None:
     consumers = await broker.consumers()
     readers = set[str]().union(*(await readers_of([broker])).values())
     if of_go := _go_groups(consumers):
-        cause = f"the Go consumers of {listed(of_go)} would drop them"
+        cause = f"the Go consumers of {listed(of_go)} would drop these messages"
         remedy = "give --ordered ignore"
     elif stopped := [group for group, online in consumers.items() if group in readers and not online.client_ids]:
-        cause = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop them"
-        remedy = "start or delete them first"
+        cause = f"the stopped groups {listed(stopped)} may have Go consumers, which would drop these messages"
+        remedy = "start or delete these groups first"
     else:
         return
     raise ConfigError(f"nothing was changed: during a pause, Apache's {broker.name} refuses failed messages, and {cause}; {remedy}")
@@ -205,8 +205,8 @@ async def end_pause(
         return
     watch = GoWatch(session, of_apache)
     if not at_once:
-        session.report.say(f"sends to {listed(topics)} are paused; if you interrupt this command, they stay so until you repeat it")
-        await session.wait(session.routes_s, "producers fetch the new routes", watch.look)
+        session.report.say(f"sends to {listed(topics)} are paused; if you interrupt this command, they stay paused until you repeat it")
+        await session.wait(session.routes_s, "waiting for producers to fetch the new routes", watch.look)
         await _wait_for_readers(session, names, topics, watch, force=force)
 
     async def resume() -> None:
@@ -215,11 +215,12 @@ async def end_pause(
                 await broker.permit(topic, WRITE)
 
     await session.patiently(resume)
-    session.report.say(f"sends to {listed(topics)} go on")
+    session.report.say(f"sends to {listed(topics)} are resumed")
     if watch.seen:
         raise ConfigError(
-            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause, and have dropped what they failed in "
-            f"their first seconds at {listed(of_apache)}; if their logs show such messages, reset their offsets, then repeat this command"
+            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause, and have dropped the messages that "
+            f"failed in their first seconds at {listed(of_apache)}; if their logs show such messages, reset their offsets, then repeat "
+            "this command"
         )
 
 
@@ -244,6 +245,6 @@ async def _wait_for_readers(session: MoveContext, names: Collection[str], topics
 
     await watch.look()
     while late := await session.patiently(behind):
-        session.report.status(f"sends are paused until {listed(late)} finished the older messages; --ordered ignore would end that")
+        session.report.status(f"sends are paused until {listed(late)} finished the older messages; --ordered ignore would end the pause")
         await trio.sleep(LOOK_S)
         await watch.look()

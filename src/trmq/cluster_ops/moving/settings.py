@@ -98,7 +98,7 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_i
         if missing := accounts.keys() - present.keys():
             problem = f"lacks the users {listed(missing)}"
         elif unlike := [name for name in accounts if all(present[name] != theirs.get(name) for theirs in wanted)]:
-            problem = f"has other rights or limits for the users {listed(unlike)}"
+            problem = f"has different permissions or limits for the users {listed(unlike)}"
         else:
             continue
         raise ConfigError(

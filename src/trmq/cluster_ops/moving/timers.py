@@ -167,7 +167,10 @@ class PendingTimers:
             return
         for topic, own in times_ms.items():
             if await refuse_recalls(source, topic, MovedTimers(min(own), max(own), self._scanned)):
-                warn(f"warning: {source.name} now has {RECALLS}=false, because no recall reaches a moved timer; --undo leaves it so")
+                warn(
+                    f"warning: {source.name} now has {RECALLS}=false, because a moved scheduled message cannot be recalled; --undo does "
+                    "not change this setting back"
+                )
         # The timer queue may not show an accepted recall yet. So send one more recall, which cancels nothing, and scan until it appears.
         # All earlier recalls have been read by then.
         last_ms, topic = max((max(own), topic) for topic, own in times_ms.items())
@@ -176,12 +179,15 @@ class PendingTimers:
         await _recall(source, topic, barrier)
         while barrier not in self._recalled_below:
             if trio.current_time() > until:
-                raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the timer queue of {source.name} is behind its log")
+                raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the queue of scheduled messages of {source.name} is behind its log")
             await trio.sleep(CATCH_UP_STEP_S)
             await self.scan(source, await source.span(TIMER_TOPIC, 0), lambda left: None)
         if not self._has_told_of_kills:
             self._has_told_of_kills = True
-            warn(f"timers leave {source.name}; if this command fails or is killed, repeat it at once, or some may come twice")
+            warn(
+                f"scheduled messages are being moved from {source.name}; if this command fails or is killed, repeat it at once, or some "
+                "may be delivered twice"
+            )
         self._unrecallable.update(slots)
 
     async def move(
@@ -263,7 +269,7 @@ async def _copy(move: Move, timer: Timer, slot: Slot, homes: Sequence[BrokerGrou
     queue_id = int(record.properties.get(names.REAL_QID, 0)) % target.topics[timer.topic].write_queue_nums
     queue = MessageQueue(timer.topic, target.name, queue_id)
     origin = _origin(move.source, record, slot)
-    with target.naming(f"a timer of {timer.topic}"):
+    with target.naming(f"a scheduled message of {timer.topic}"):
         await copy_once(move, target, queue, record, origin, {names.TIMER_DELIVER_MS: str(due_ms)})
 
 
@@ -275,7 +281,9 @@ async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
     page, _ = await source.records(TIMER_TOPIC, 0, timer.offset, 1)
     if not page or page[0].queue_offset != timer.offset:
         # Since the scan, the broker has deleted the file. It may have rolled the timer, and a recall would cancel that copy too.
-        raise RemoteRefused(ResponseCode.PULL_OFFSET_MOVED, f"{source.name} has deleted the old record of a timer of {timer.topic}")
+        raise RemoteRefused(
+            ResponseCode.PULL_OFFSET_MOVED, f"{source.name} has deleted the old record of a scheduled message of {timer.topic}"
+        )
     return page[0]
 
 
@@ -284,7 +292,7 @@ async def _recall(source: BrokerGroup, topic: str, slot: Slot) -> None:
 
     Apache's brokers refuse RECALL_MESSAGE by default. But any broker with timers takes the record of a recall as an ordinary send.
     """
-    with source.naming(f"the recall of a timer of {topic}"):
+    with source.naming(f"the recall of a scheduled message of {topic}"):
         if source.config.get(RECALLS) == "true":
             handle = RecallHandle(topic, source.name, slot.out_ms, slot.key).encode()
             await source.ask(RequestCode.RECALL_MESSAGE, {"topic": topic, "recallHandle": handle, MOVED: "true"})

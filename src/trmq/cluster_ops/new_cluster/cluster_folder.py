@@ -93,12 +93,16 @@ class ClusterFolder:
         """The configuration of each machine by its host, the voters first. Raises `ConfigError` if the files disagree on the machines."""
         found = {config.own_host: config for config in self._configs().values() if config.is_machine}
         if not found:
-            raise ConfigError(f"{self.top} has no machine's folder: copy them back from the machines, without their stores")
+            raise ConfigError(
+                f"{self.top} contains no machine's directory: copy these directories back from the machines, without their data directories"
+            )
         first = next(iter(found.values()))
         for host in {**found, **first.voter_id_of}:
             path = self.top / folder_name(host) / CONF
             if host not in found or not path.exists() or self.config(folder_name(host)).own_host != host:
-                raise ConfigError(f"{path} is missing, or is not that of {host}: copy it back from that machine, without its store")
+                raise ConfigError(
+                    f"{path} is missing, or does not belong to {host}: copy it back from that machine, without its data directory"
+                )
             if (found[host].voter_id_of, found[host].standby_hosts) != (first.voter_id_of, first.standby_hosts):
                 raise ConfigError(f"{path} lists other machines than the file of {first.own_host}: give all files the same lists")
         return {host: found[host] for host in first.all_hosts}
@@ -181,14 +185,14 @@ def open_folder(top: Path) -> Iterator[ClusterFolder]:
     """
     top = top.expanduser()
     if not (top / OPERATOR / CONF).is_file():
-        raise ConfigError(f"{top / OPERATOR / CONF} does not exist: give --folder the folder that `trmq cluster init` wrote")
+        raise ConfigError(f"{top / OPERATOR / CONF} does not exist: give --folder the directory that `trmq cluster init` wrote")
     disk = RealDisk(top)
     try:
         _make_private(top / UPKEEP)
         try:
             disk.lock(LOCK)
         except StoreLocked:
-            raise ConfigError(f"another command is working with {top}: wait for its end") from None
+            raise ConfigError(f"another command is working with {top}: wait until it has finished") from None
         try:
             yield ClusterFolder(top)
         finally:
@@ -214,4 +218,4 @@ def _decoded(path: Path, kind: type[T]) -> T | None:
     except FileNotFoundError:
         return None
     except msgspec.DecodeError as error:
-        raise ConfigError(f"{path} is damaged ({error}): restore it from your copy of the folder") from None
+        raise ConfigError(f"{path} is damaged ({error}): restore it from your copy of the cluster directory") from None

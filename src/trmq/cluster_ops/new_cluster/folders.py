@@ -68,8 +68,8 @@ class NewCluster:
     def folders(self) -> Folders:
         """Build all files in memory. With TLS, each call makes a new CA and new keys."""
         texts = {folder_name(host): self.machine_file(host) for host in self.hosts}
-        texts[APPLICATIONS] = self._client_file("For applications, and for the proxy beside them.", self.application)
-        texts[OPERATOR] = self._client_file("For the operator's commands. Give it to no application.", self.root)
+        texts[APPLICATIONS] = self._client_file("For applications, and for their sidecar proxies.", self.application)
+        texts[OPERATOR] = self._client_file("For the operator's commands. Do not give this file to applications.", self.root)
         folders = {name: {CONF: text.encode()} for name, text in texts.items()}
         if self.has_tls:
             from trmq.tls.authority import Authority, new_key
@@ -112,7 +112,8 @@ class NewCluster:
                 "bindRepliesToUser=true",
                 f"initAuthenticationUser={as_json(self.root, FIRST_USER)}",
                 f"innerClientAuthenticationCredentials={as_json(self.brokers, INNER_USER)}",
-                "# Only for the first start. A later broker group gets its users from `trmq cluster add`.",
+                "# The next two settings are only for the first start. A broker group that you add later gets its users from `trmq "
+                "cluster add`.",
                 f"initApplicationUser={as_json(self.application, FIRST_USER)}",
                 f"initApplicationGroups={self.groups}",
             ]

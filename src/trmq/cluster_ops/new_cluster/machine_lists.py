@@ -24,9 +24,11 @@ def check_hosts(hosts: Sequence[str]) -> None:
     """Raise `ConfigError` if one of a cluster's machines has the name of another folder, or if the others could not reach it."""
     for host in hosts:
         if host in RESERVED:
-            raise ConfigError(f"{host} is the name of another folder: give that machine's full name, or its address")
+            raise ConfigError(
+                f"{host} is the name of another directory in the cluster directory: give that machine's full name, or its address"
+            )
         if is_loopback(host) and not all(map(is_loopback, hosts)):
-            raise ConfigError(f"{host} is loopback, where the other machines do not reach it: give that machine's name or address")
+            raise ConfigError(f"{host} is a loopback address, which the other machines cannot reach: give that machine's name or address")
 
 
 def add_machines(folder: ClusterFolder, hosts: Sequence[str], *, is_standby: bool) -> None:
@@ -62,14 +64,16 @@ def remove_machines(folder: ClusterFolder, hosts: Sequence[str]) -> None:
     present = folder.any_machine()
     for host in hosts:
         if host not in present.all_hosts and not (folder.top / _aside(host)).exists():
-            raise ConfigError(f"{host} is no machine of this cluster: name some of {', '.join(present.all_hosts)}")
+            raise ConfigError(f"{host} is not a machine of this cluster: choose from {', '.join(present.all_hosts)}")
     leaving = [host for host in hosts if host in present.all_hosts]
     voters = [host for host in present.machine_hosts if host not in leaving]
     standbys = [host for host in present.standby_hosts if host not in leaving]
     if not voters:
         voters, standbys = standbys, voters
     if len(voters) < VOTERS_MIN:
-        raise ConfigError(f"with {len(voters)} voters, the loss of one stops all sends: first add one with `trmq cluster add-machine`")
+        raise ConfigError(
+            f"with {len(voters)} voters, the loss of one stops all sends: first add a machine with `trmq cluster add-machine`"
+        )
     files = _client_files(folder, [*voters, *standbys])
     for host in (*voters, *standbys):
         files |= folder.edited(folder_name(host), _lists(voters, standbys, present.voter_id_of))
@@ -127,7 +131,9 @@ def _key_and_certificate(folder: ClusterFolder, host: str) -> dict[str, bytes]:
         authority = Authority((place / CA_KEY).read_bytes(), (place / CA_CERTIFICATE).read_bytes())
         names = [set(names_in((folder.top / folder_name(other) / CERTIFICATE).read_bytes())) for other in folder.machines()]
     except (OSError, ValueError) as error:
-        raise ConfigError(f"cannot sign a certificate for {host} ({error}): put the folder {place} of `trmq cluster init` back") from None
+        raise ConfigError(
+            f"cannot sign a certificate for {host} ({error}): restore the directory {place}, which `trmq cluster init` wrote"
+        ) from None
     shared = set.intersection(*names).difference(folder.machines())
     key = new_key()
     return {KEY: key, CERTIFICATE: authority.issue(key, [host, *sorted(shared)])}

@@ -215,7 +215,7 @@ class Supervisor:
             if not member.starts:
                 raise
             # A restart has failed: the lack of memory that has killed this node may also fail the fork. The other nodes must go on.
-            member.ended = f"the system gives it no new process: {error}"
+            member.ended = f"the operating system cannot start a new process: {error}"
             self._change(member, "stopped" if self._stopping else "down")
             return
         member.process = process

@@ -196,7 +196,7 @@ def _paused(group: Group) -> Iterator[Finding]:
     until_ms = None if last_ms >= YEAR_10000_MS else last_ms
     only = _only(group, group.pauses)
     end = "" if until_ms is None else f" until {datetime.fromtimestamp(until_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    text = f"It is paused{end}{f', but only at {only}' if only else ''}, and its lag is {group.lag:,}."
+    text = f"The group is paused{end}{f', but only at {only}' if only else ''}, and its lag is {group.lag:,}."
     remedy = f"To end the pause{' earlier' if end else ''}, run `trmq group resume {group.name}`."
     yield Finding(Cause.PAUSED, False, text, remedy, {"until_ms": until_ms, "only": only, "lag": group.lag})
 
@@ -209,13 +209,13 @@ def _limited(group: Group) -> Iterator[Finding]:
     only = _only(group, rates)
     if only or len(set(rates.values())) > 1:
         where = ", ".join(f"{rate:,} at {broker}" for broker, rate in sorted(rates.items()))
-        text = f"It is limited to these messages a second: {where}{', and not elsewhere' if only else ''}."
+        text = f"The group is limited to these numbers of messages a second: {where}{', and not elsewhere' if only else ''}."
     else:
         where = ""
-        text = f"It is limited to {count_of(rate, 'message')} a second{' at each broker group' if len(rates) > 1 else ''}."
+        text = f"The group is limited to {count_of(rate, 'message')} a second{' at each broker group' if len(rates) > 1 else ''}."
     new = sum(place.in_per_s for state in group.states if state.rate_limit for place in state.topics)
     falls_behind = bool(group.lag) and new > sum(rates.values()) and any(map(_is_at_limit, group.states))
-    text += f" {_rate(new)} arrive, so it never catches up." if falls_behind else ""
+    text += f" {_rate(new)} arrive each second, so the group never catches up." if falls_behind else ""
     remedy = f"To change that, run `trmq group limit {group.name} RATE`, or give none as the rate."
     yield Finding(Cause.LIMITED, False, text, remedy, {"rate": rate, "where": where, "in_per_s": new if falls_behind else None})
 
@@ -234,11 +234,11 @@ def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
     if by_setting := [topic.refusal for topic in group.topics if topic.refusal]:
         places = [place for place in standing if place.topic.refusal]
         reason = places[0].topic.refusal if places else by_setting[0]
-        remedy = "Change that setting: `trmq group create`, `trmq topic create` and `trmq config set` do so."
+        remedy = "Change that setting with `trmq group create`, `trmq topic create` or `trmq config set`."
         yield Finding(
             cause=Cause.REFUSED,
             stuck=bool(places),
-            text=f"The brokers refuse it: {reason}.",
+            text=f"The brokers refuse the group's requests: {reason}.",
             remedy=remedy,
             values={"reason": reason},
             places=places,
@@ -248,11 +248,13 @@ def _refused(group: Group, standing: list[Place]) -> Iterator[Finding]:
     places = [place for place in standing if place.broker in refusing and not (place.topic.refusal or _is_held(place))]
     if refusing and (places or not group.member_count):
         reason = next(iter(refusing.values()))
-        remedy = "Check the consumer's user and password, and give the user Sub on the group and its topics (`trmq user show`)."
+        remedy = (
+            "Check the consumer's user and password, and give the user the permission Sub on the group and its topics (`trmq user show`)."
+        )
         yield Finding(
             cause=Cause.REFUSED,
             stuck=bool(places),
-            text=f"Access control refuses it: {reason}.",
+            text=f"Access control refuses the group's requests: {reason}.",
             remedy=remedy,
             values={"reason": reason},
             places=places,
@@ -265,11 +267,11 @@ def _no_member(group: Group, standing: list[Place]) -> Iterator[Finding]:
     if group.member_count or not group.lag or (is_read_anyway and not standing):  # a client that pops may send no heartbeats
         return
     if group.name.startswith(ONE_OFF_PREFIX):
-        remedy = f"It is left from `trmq consume`. Remove it with `trmq group delete {group.name} --yes`."
+        remedy = f"The group is left over from `trmq consume`. Remove it with `trmq group delete {group.name} --yes`."
     else:
-        remedy = f"Start its consumers. If it is no longer needed, run `trmq group delete {group.name} --yes`."
+        remedy = f"Start the group's consumers. If the group is no longer needed, run `trmq group delete {group.name} --yes`."
     is_stuck = bool(standing) or (any(state.is_partial for state in group.states) and group.age_ms >= STUCK_MS)
-    text = f"No member is online, and {count_of(group.lag, 'message waits', 'messages wait')}."
+    text = f"No consumer is online, and {count_of(group.lag, 'message waits', 'messages wait')}."
     yield Finding(cause=Cause.NO_MEMBER, stuck=is_stuck, text=text, remedy=remedy, values={"lag": group.lag}, places=standing)
 
 
@@ -289,8 +291,8 @@ def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Fi
     if len(differing) > 1:
         shown = {member.client_id: subscriptions_of(member) for member in differing[:NAMED_MAX]}
         each = "; ".join(f"{client} has {text}" for client, text in shown.items())
-        text = f"Its members have different subscriptions, so some messages reach nobody: {each}."
-        remedy = "Give all members the same topics and filters, or give each service a group of its own."
+        text = f"The group's consumers have different subscriptions, so some messages reach nobody: {each}."
+        remedy = "Give all consumers the same topics and filters, or give each service a group of its own."
         topics = {topic for member in differing for topic in member.filters}
         unread = {topic for topic in topics if not group.pops and any(topic not in member.filters for member in differing)}
         places = [place for place in standing if place.topic.topic in unread]
@@ -316,8 +318,10 @@ def _dead_lock_holders(group: Group) -> Iterator[Finding]:
         return
     for holder, places in list(by_holder.items())[:NAMED_MAX]:
         left_ms = max(place.queue.lock_left_ms for place in places)
-        text = f"{holder} is no member any more, but still has the lock of {_some(places)}."
-        remedy = f"Wait: the lock expires in {duration(left_ms)}. If it comes back, end that process, because it still renews its locks."
+        text = f"{holder} has left the group, but still has the lock of {_some(places)}."
+        remedy = (
+            f"Wait: the lock expires in {duration(left_ms)}. If the lock comes back, stop that process, because it still renews its locks."
+        )
         yield Finding(
             cause=Cause.DEAD_LOCK_HOLDER,
             stuck=True,
@@ -348,13 +352,15 @@ def _standing(group: Group, standing: list[Place]) -> Iterator[Finding]:
     left_alone += [place for place in group.places if place.broker in told and not place.queue.owner and place.queue.age_ms >= STUCK_MS]
     if left_alone:
         lag = sum(place.queue.lag for place in left_alone)
-        text = f"No member fetches {_some(left_alone)}, where {count_of(lag, 'message waits', 'messages wait')}."
+        text = f"No consumer fetches {_some(left_alone)}, where {count_of(lag, 'message waits', 'messages wait')}."
         if group.pops:
-            remedy = "Check that a member subscribes to that topic and still receives. One whose handlers all hang stops receiving."
+            remedy = (
+                "Check that a consumer subscribes to that topic and still receives. A consumer whose handlers all hang stops receiving."
+            )
         else:
             remedy = (
-                "Check that all members have equal subscriptions and allocation strategies, different ids, and reach that broker. "
-                "After a skip, a reset or a reconnection, also look for a member that hangs with a full cache."
+                "Check that all consumers have equal subscriptions and allocation strategies, different ids, and reach that broker. After "
+                "a skip, a reset or a reconnection, also look for a consumer that hangs with a full cache."
             )
         yield Finding(
             cause=Cause.QUEUE_WITHOUT_OWNER,
@@ -376,13 +382,15 @@ def _member_stuck(group: Group, owner: str, places: list[Place]) -> Finding:
     attempt = f", in attempt {queue.attempts}" if queue.attempts > 1 else ""
     text = f"{who} holds {first} and has not advanced for {duration(still_ms)}: it is stuck at offset {queue.offset}{attempt}.{more}"
     look = f"trmq message get --topic {first.topic.topic} --queue {first.broker}/{queue.queue_id} --offset {queue.offset}"
-    remedy = f"Its handler hangs, fails or does not commit. Look at that member's log and threads, and at the message: `{look}`."
+    remedy = (
+        f"The consumer's handler hangs, fails or does not commit. Look at that consumer's log and threads, and at the message: `{look}`."
+    )
     values = {"client": owner, "still_ms": still_ms, "offset": queue.offset, "attempts": queue.attempts} | _values(places)
     if queue.owner_only_commits:
         values["only_commits"] = True
         remedy = (
-            "It commits this queue, but fetches nothing from this broker: its cache is full because its handler hangs, "
-            "it has paused the queue, or its pulls are refused. Look at that member's log and threads."
+            "The consumer commits offsets of this queue, but fetches nothing from this broker: its cache is full because its handler "
+            "hangs, it has paused the queue, or its pulls are refused. Look at that consumer's log and threads."
         )
     return Finding(Cause.MEMBER_STUCK, True, text, remedy, values, places)
 
@@ -394,7 +402,7 @@ def _retry_storm(group: Group) -> Iterator[Finding]:
     if failures >= max(STORM_FAILURES_MIN, STORM_SHARE * deliveries):
         deliveries = max(deliveries, failures)
         text = f"{failures:,} of {deliveries:,} deliveries have failed in the last minute, and are retried."
-        remedy = f"Look at the handlers' errors. What fails to the end becomes a dead letter: `trmq dlq list {group.name}`."
+        remedy = f"Look at the handlers' errors. A message that fails all its retries becomes a dead letter: `trmq dlq list {group.name}`."
         yield Finding(Cause.RETRY_STORM, False, text, remedy, {"failures": failures, "deliveries": deliveries})
 
 
@@ -424,9 +432,11 @@ def _too_slow(group: Group, standing: list[Place]) -> Iterator[Finding]:
     lag = sum(place.queue.lag for place in group.places if (place.broker, place.topic.topic) in topics and place.key not in stands)
     catch_up_ms = int(1000 * lag / (done - new)) if done > new else None
     outlook = "so it never catches up" if catch_up_ms is None else f"so it catches up in about {duration(catch_up_ms)}"
-    text = f"It is too slow for its lag of {lag:,}: it finishes {_rate(done)} messages a second while {_rate(new)} arrive, {outlook}."
+    text = (
+        f"The group is too slow for its lag of {lag:,}: it finishes {_rate(done)} messages a second while {_rate(new)} arrive, {outlook}."
+    )
     is_full = not group.pops and group.member_count >= _most_queues(group)
-    remedy = "Make the handlers faster, or give them more threads." if is_full else "Add members, or give them more threads."
+    remedy = "Make the handlers faster, or give them more threads." if is_full else "Add consumers, or give them more threads."
     yield Finding(Cause.TOO_SLOW, False, text, remedy, {"lag": lag, "done_per_s": done, "in_per_s": new, "catch_up_ms": catch_up_ms})
 
 
@@ -438,8 +448,8 @@ def _idle_members(group: Group) -> Iterator[Finding]:
     queues = _most_queues(group)
     if 0 < queues < group.member_count and not (group.pops or group.broadcasts):
         idle = group.member_count - queues
-        text = f"It has {group.member_count} members but only {count_of(queues, 'queue')}, so {count_of(idle, 'is', 'are')} idle."
-        remedy = "Give the topic more queues (`trmq topic create --queues`), or run fewer members."
+        text = f"The group has {group.member_count} consumers but only {count_of(queues, 'queue')}, so {count_of(idle, 'is', 'are')} idle."
+        remedy = "Give the topic more queues (`trmq topic create --queues`), or run fewer consumers."
         yield Finding(Cause.MORE_MEMBERS_THAN_QUEUES, False, text, remedy, {"members": group.member_count, "queues": queues})
 
 

@@ -64,7 +64,7 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
     Raises `ConfigError` for a group that broadcasts, an unknown queue, or a target outside its queue.
     """
     if any(answer.get("messageModel") == "BROADCASTING" for answer in await Internals(mq.admin).connections(group)):
-        raise ConfigError(f"the members of group {group} broadcast, so each keeps its own offsets: let them seek")
+        raise ConfigError(f"the consumers of group {group} broadcast, so each keeps its own offsets: let them seek")
     stats = {one.queue: one for one in await readable_queues(mq, topic)}
     progress = await mq.admin.progress(group, topic)
     offsets = {one.queue: one.consumer_offset for one in progress}
@@ -100,7 +100,7 @@ async def move_offsets(mq: Client, group: str, topic: str, planned: Mapping[Mess
         previewed, target = planned[queue]
         if row["skipped"] > max(0, target - previewed):
             raise ConfigError(
-                f"group {group} has gone back in queue {queue.queue_id} since the preview, and nothing is moved: preview again"
+                f"group {group} has a lower offset in queue {queue.queue_id} than in the preview, so nothing was moved: preview again"
             )
         if target < previewed or not row["repeated"]:
             made[queue] = row

@@ -80,9 +80,11 @@ def _unregistered_siblings(first: str, reports: Sequence[BrokerReport], known: C
 def _note_hidden(group: dict[str, Any], listed: BrokerData) -> None:
     """Add to `group` the problems and warnings about what cannot be checked, because the proxy hides brokers."""
     if listed.trmq_hidden is not None and not any(member["id"] == 0 and member["alive"] for member in group["members"]):
-        group["problems"].append(f"the proxy hides standbys or fenced brokers, which could take over: {FROM_INSIDE}")
+        group["problems"].append(f"standbys or fenced brokers could take over, but they cannot be seen through the proxy: {FROM_INSIDE}")
     if listed.generation:
-        group.setdefault("warnings", []).append(f"lost messages are not checked, because the proxy hides standbys: {FROM_INSIDE}")
+        group.setdefault("warnings", []).append(
+            f"lost messages are not checked, because standbys cannot be seen through the proxy: {FROM_INSIDE}"
+        )
 
 
 def generations_of(known: Mapping[str, BrokerData]) -> dict[str, int]:

@@ -28,14 +28,14 @@ def damage_problems(members: Sequence[Mapping[str, Any]]) -> list[str]:
         if damage := member.get("damage"):
             found += [f"{_who(member)}: {finding['text']}" for finding in damage["findings"]]
             if more := damage["count"] - len(damage["findings"]):
-                found.append(f"{_who(member)}: {more} more parts of its store are damaged; its log names them")
+                found.append(f"{_who(member)}: {more} more parts of its data directory are damaged; the broker's log output lists them")
     return found
 
 
 def repair_warnings(members: Sequence[Mapping[str, Any]]) -> list[str]:
     """A sentence for each member that has repaired damage."""
     return [
-        f"{_who(member)} has repaired {count_of(repaired, 'damaged part')} of its store since its start: check its disk"
+        f"{_who(member)} has repaired {count_of(repaired, 'damaged part')} of its data directory since its start: check its disk"
         for member in members
         if (repaired := member.get("damage", {}).get("repaired"))
     ]

@@ -40,7 +40,8 @@ def _holders(runtime: Mapping[str, str]) -> str:
         holder, _, size = entry.rpartition(":")
         topic, _, group = holder.partition("@")
         named.append(
-            f"{amount(int(size))} " + (f"until group {group} has read topic {topic}" if group else f"for the time of topic {topic}")
+            f"{amount(int(size))} "
+            + (f"until group {group} has read topic {topic}" if group else f"for the retention time of topic {topic}")
         )
     return f"; it keeps expired files: {', '.join(named)}" if named else ""
 

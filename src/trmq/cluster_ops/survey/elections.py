@@ -52,7 +52,9 @@ def controller_problems(name: str, controller: Mapping[str, Any], configs: Mappi
     for broker in controller["brokers"]:
         who = f"broker {broker['id']} at {broker['address']}"
         if not broker["alive"]:
-            found.append(f"{who} sends no heartbeats: start it, or run `trmq ha forget {name} {broker['id']}` if its store is gone")
+            found.append(
+                f"{who} sends no heartbeats: start it, or run `trmq ha forget {name} {broker['id']}` if its data directory is lost"
+            )
         elif not broker["in_set"] and configs.get(broker["address"], {}).get("asyncLearner") != "true":
             by_hand = f"only `trmq ha elect {broker['address']}` makes it the master; it may lack messages"
             found.append(f"{who} is not in the SyncStateSet, so {'it cannot be elected' if has_set else by_hand}")
@@ -79,13 +81,16 @@ def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list
     voting = [config for config in configs if config.get("enableDLegerCommitLog") == "true"]
     lists = [dict(peer_entries(config["dLegerPeers"])) for config in voting]
     if len({frozenset(voters) for voters in lists}) > 1:
-        return ["the voters have different dLegerPeers: give the voters of a new group the same ids; else repeat `trmq ha voters`"]
+        return [
+            "the voters have different dLegerPeers: in a new broker group, give all voters the same list of ids; otherwise repeat `trmq "
+            "ha voters`"
+        ]
     voters = lists[0] if lists else {}
     present = {config["dLegerSelfId"] for config in voting}
     missing = sorted(voters.keys() - present)
     guests = sorted(present - voters.keys())
     # A majority of empty stores may lose acknowledged messages. So an empty store is not advised if it could lead to such a majority.
     is_majority = 2 * len(voters.keys() & {*missing, *blank}) > len(voters)
-    remedy = "start it" if is_majority else "start it, with an empty store if its own is gone"
+    remedy = "start it" if is_majority else "start it, with an empty data directory if its data is lost"
     found = [f"the voter {member}-{voters[member]} is missing: {remedy}" for member in missing]
-    return found + [f"{member} runs, but is no voter: add it with `trmq ha voters`, or stop it" for member in guests]
+    return found + [f"{member} runs, but is not a voter: add it with `trmq ha voters`, or stop it" for member in guests]

@@ -21,16 +21,17 @@ from trmq.wire.waiting import real_topic_of
 from .waiting import gaps_of
 
 DOUBTS = {
-    "denied": "The user may not see this group: it needs Get on the group.",
-    "broadcasting": "The group broadcasts, and each member keeps its own offsets.",
+    "denied": "The user may not see this group: the user needs the permission Get on the group.",
+    "broadcasting": "The group broadcasts, and each consumer keeps its own offsets.",
     "static": "The topic is static: compare the message's offset with `trmq group show`.",
-    "leases": "It is not finished. Only a master that has read its journal knows whether it is popped: ask again.",
-    "apache_pop": "It was popped. This broker does not tell whether it was acknowledged.",
+    "leases": "The message is not finished. Only a master that has loaded its pop state knows whether it was popped: ask again later.",
+    "apache_pop": "The message was popped. This broker does not tell whether it was acknowledged.",
 }
 """The sentence for each reason why a group's state is unknown."""
 APACHE = (
     "Broker group {} runs Apache RocketMQ or an earlier trmq. It does not tell which popped messages are acknowledged, so `passed` may "
-    "mean only popped for a group that pops and has no member. Nor does it tell whether a transaction is open, or an offset was reset."
+    "only mean that the message was popped, if the group uses pop and has no consumer online. Nor does it tell whether a transaction is "
+    "open, or an offset was reset."
 )
 VALUES = "retries", "at_ms", "behind", "online", "pops", "filter", "moved_ms", "resent", "reason"
 """The fields of a `Standing` that a group's row has beside its sentence."""
@@ -121,15 +122,19 @@ def _without_offset(group: str, home: MessageFate | None) -> Standing:
 def _text(one: Standing, *, expired: bool) -> str:
     """The sentences for one group's standing. `expired` says that retention has deleted the original."""
     if one.state == "unknown":
-        return DOUBTS.get(one.doubt or "", "The group has no copy of it, and no broker that answered has the original.")
+        return DOUBTS.get(one.doubt or "", "The group has no copy of the message, and no broker that answered has the original.")
     if one.state == "filtered":
-        return f"The group's filter rejects it: {one.filter}"
+        return f"The group's filter rejects the message: {one.filter}"
     if one.state == "expired":
-        return "Retention deleted it before the group finished it."
+        return "Retention deleted the message before the group finished it."
     if one.state == "dead":
         tries = f" after {count_of(one.retries, 'attempt')}" if one.retries else ""
-        again = f"If the reset at {_time(one.moved_ms)} went back to it, the group has finished it since. " if one.moved_ms else ""
-        return f"{again}It became a dead letter at {_time(one.at_ms)}{tries}" + (f": {one.reason}" if one.reason else ".")
+        again = (
+            f"If the reset at {_time(one.moved_ms)} moved the group back to this message, the group has finished it since. "
+            if one.moved_ms
+            else ""
+        )
+        return f"{again}The message became a dead letter at {_time(one.at_ms)}{tries}" + (f": {one.reason}" if one.reason else ".")
     text = _passed(one, expired) if one.state == "passed" else _unfinished(one)
     return f"Resent from the dead letters. {text}" if one.resent else text
 
@@ -142,14 +147,17 @@ def _unfinished(one: Standing) -> str:
     elif one.state == "waiting":
         text = f"{subject} waits behind {count_of(one.behind, 'other')}." if one.behind else f"{subject} is the next in its queue."
     elif not one.certain:
-        return f"{subject} was popped, and is in work or was given back. Without an ack, its invisible time ends at {_time(one.at_ms)}."
+        return (
+            f"{subject} was popped, and is being processed or was given back. Without an ack, its invisible time ends at "
+            f"{_time(one.at_ms)}."
+        )
     elif one.pops:
         return f"{subject} is with a consumer."
     else:
         return f"{subject} was fetched by a consumer, which has not committed an offset beyond it."
     if not one.online:
-        return f"{text} No member is connected."
-    return text if one.filter is not None else f"{text} The members do not subscribe to this topic."
+        return f"{text} No consumer is connected."
+    return text if one.filter is not None else f"{text} The group's consumers do not subscribe to this topic."
 
 
 def _passed(one: Standing, expired: bool) -> str:
@@ -162,11 +170,11 @@ def _passed(one: Standing, expired: bool) -> str:
     ways = {
         "it had expired": expired,
         f"the reset at {_time(one.moved_ms)} skipped it": one.moved_ms is not None,
-        "the group started behind it": one.began_later and not one.resent,
-        "a filter rejected it (no member is connected to tell)": one.filter is None and not one.resent,
+        "the group started at a later offset": one.began_later and not one.resent,
+        "a filter rejected it (no consumer is connected to tell)": one.filter is None and not one.resent,
     }
     doubts = [way for way, is_possible in ways.items() if is_possible]
-    return "The group has finished it" + (f", unless {', or '.join(doubts)}." if doubts else ".")
+    return "The group has finished the message" + (f", unless {', or '.join(doubts)}." if doubts else ".")
 
 
 def _detour_text(detour: Detour) -> str:
@@ -175,13 +183,16 @@ def _detour_text(detour: Detour) -> str:
     transaction = f"The transaction of producer group {detour.producer_group}"
     checks = f" The broker has asked the producers {count_of(detour.checks, 'time')}." if detour.checks else ""
     return {
-        "timer": f"It is a pending timer, due at {at}.",
-        "recalled": f"Its timer for {at} was recalled, so no group gets it.",
+        "timer": f"It is a pending scheduled message, due at {at}.",
+        "recalled": f"The message was scheduled for {at} and then recalled, so no group gets it.",
         "transaction": f"{transaction} is open since {at}. No group gets the message before its commit.{checks}",
         "rolled_back": f"{transaction} was rolled back, so no group gets the message.",
-        "discarded": f"{transaction} had too many checks, and is in {CHECK_MAX_TOPIC}: `trmq message resume {detour.offset_message_id}`.",
+        "discarded": (
+            f"{transaction} has exceeded the maximum number of checks, and is in {CHECK_MAX_TOPIC}: `trmq message resume "
+            f"{detour.offset_message_id}`."
+        ),
         "uncommitted": f"{transaction} has not committed. This broker does not tell whether it is open or was rolled back.",
-        "ended": "It waits no more, but the broker finds no copy in its topic.",
+        "ended": "The message is no longer pending, but the broker finds no copy in its topic.",
     }[detour.state]
 
 

@@ -20,7 +20,7 @@ def fitness_problems(reports: Sequence[BrokerReport], unreached: Unreached | Non
     answering = {report.info.address: report for report in reports if not report.error}
     reasons = {address: why for report in reports for address, why in _of_slaves(report).items() if address not in answering}
     reasons |= {address: report.runtime["trmqUnfit"] for address, report in answering.items() if "trmqUnfit" in report.runtime}
-    found = [f"the broker at {address} is unfit: {why}" for address, why in reasons.items()]
+    found = [f"the broker at {address} is unhealthy: {why}" for address, why in reasons.items()]
     master = next((report for report in reports if report.info.broker_id == 0), None)
     if unreached is not None and master is not None and master.info.address == unreached.master:
         # any client of a name server can write them
@@ -29,9 +29,11 @@ def fitness_problems(reports: Sequence[BrokerReport], unreached: Unreached | Non
         found.append(f"the proxy on {proxy} cannot reach the master ({error}): check the network between them")
     followed = [report.runtime.get("haMaster") for report in reports if report.runtime.get("haState") == "following"]
     if any(followed) and master is None:
-        found.append(f"a slave follows the master {followed[0]}, which no name server lists: check its way to the name servers")
+        found.append(
+            f"a slave follows the master {followed[0]}, which no name server lists: check the master's connection to the name servers"
+        )
     elif any(followed) and master is not None and master.error and not master.denied:
-        found.append("a slave is still connected to the master: if that runs, check its file descriptors (ulimit -n) and the network")
+        found.append("a slave is still connected to the master: if the master runs, check its file descriptors (ulimit -n) and the network")
     return found
 
 

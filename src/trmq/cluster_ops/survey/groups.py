@@ -25,9 +25,9 @@ from .causes import Group, Place, findings, subscriptions_of
 
 NOT_WATCHED = (
     "{brokers} cannot tell whether a queue stands still, who has its lock, whether requests are refused, or how fast the group fails and "
-    "catches up: only trmq's brokers from 0.2.0 on watch that. The lag there lacks retries that wait for their time."
+    "catches up: only trmq's brokers from 0.2.0 on track this. The lag there lacks retries that are not due yet."
 )
-NOT_TOLD = "The owners of the queues at {brokers} are unknown: only the members know them there, and not all have said."
+NOT_TOLD = "The owners of the queues at {brokers} are unknown: only the consumers know them there, and not all consumers have answered."
 
 
 async def group_rows(

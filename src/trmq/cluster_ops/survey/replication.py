@@ -212,7 +212,7 @@ def problems_of(members: Sequence[Mapping[str, Any]]) -> list[str]:
     for member in members:
         found += member_problems(member)
     if masters and masters[0]["alive"] and masters[0]["in_sync_slaves"] is not None and len(masters[0]["slaves"]) < len(slaves):
-        found.append(f"{len(slaves)} registered, {len(masters[0]['slaves'])} connected: not every slave follows the master")
+        found.append(f"{len(slaves)} slave(s) registered, {len(masters[0]['slaves'])} connected: not every slave follows the master")
     return found
 
 
@@ -220,7 +220,10 @@ def member_problems(member: Mapping[str, Any]) -> list[str]:
     """The problems of one broker, one sentence each. `member` is from `describe_member`."""
     found = []
     if lacks_slaves(member):
-        found.append(f"a message needs {member['need']} copies for SEND_OK, and only {1 + len(member['slaves'])} can be made now")
+        found.append(
+            f"a message needs {member['need']} copies for SEND_OK, and only {1 + len(member['slaves'])} can be made now, because too few "
+            "slaves are connected"
+        )
     who = f"member {member['id']} at {member['address']}"
     if member.get("denied"):
         found.append(f"{who} refuses this user: {member['problem']}")
@@ -232,7 +235,7 @@ def member_problems(member: Mapping[str, Any]) -> list[str]:
         found.append(f"{who} has lost its master: {link['state']}")
     if abs(skew_ms := member.get("clock_skew_ms", 0)) > SKEW_MAX_MS:
         side = "ahead of" if skew_ms > 0 else "behind"
-        found.append(f"{who}: its clock is {abs(skew_ms) / 1000:,.0f} s {side} its group's clock; synchronise the group's machines")
+        found.append(f"{who}: its clock is {abs(skew_ms) / 1000:,.0f} s {side} its broker group's clock; synchronise the group's machines")
     for slave in member["slaves"]:
         if not slave["in_sync"]:
             found.append(f"slave {slave.get('broker_address', slave['address'])} is not in sync: {amount(slave['lag_bytes'])} behind")

@@ -20,7 +20,7 @@ def time_text(hours: float) -> str:
 
 def age_text(age: Age) -> str:
     """The age of the messages that a rule loses, to follow "messages"."""
-    return f"older than {time_text(age.hours)}" if age.is_known else "perhaps older than the broker's time"
+    return f"older than {time_text(age.hours)}" if age.is_known else "perhaps older than the broker's retention time"
 
 
 async def reserved_hours(mq: Client, address: str) -> float:

@@ -40,7 +40,7 @@ def _difference(key: str, reports: Sequence[BrokerReport]) -> str:
         return ""
     values = "; ".join(f"{value} at {', '.join(addresses)}" for value, addresses in holders.items())
     command = f", or run `trmq config set {key}=VALUE -b {reports[0].info.broker_name}`" if key in GROUP_KEYS else ""
-    return f"{key} differs ({values}), so a failover changes it: give it one value in all files{command}"
+    return f"{key} differs between the brokers ({values}), so a failover changes it: give it the same value in all files{command}"
 
 
 def _other_group_count(reports: Sequence[BrokerReport]) -> str:
@@ -61,4 +61,7 @@ def _shared_zone(reports: Sequence[BrokerReport]) -> str:
     zones = [voter.runtime.get("trmqZone", "") for voter in voters]
     if not zones[0] or len({zone.lower() for zone in zones}) > 1:
         return ""
-    return f"all voters are in the zone {zones[0]} (ROCKETMQ_ZONE), so the group fails with it: spread them over three zones"
+    return (
+        f"all voters are in the zone {zones[0]} (ROCKETMQ_ZONE), so the broker group fails if that zone fails: distribute the voters over "
+        "three zones"
+    )

@@ -121,7 +121,7 @@ class GroupSites:
         if len(holders) < 2:
             return []
         values = "; ".join(f"{listed} at {', '.join(addresses)}" for listed, addresses in holders.items())
-        return [f"standbyPeers differs ({values}): give it one value in the files of both sites"]
+        return [f"standbyPeers differs between the brokers ({values}): give it the same value in the files of both sites"]
 
     def _lost_messages(self) -> list[str]:
         """A warning if a forced switch has left messages that nobody has sent again."""
@@ -137,14 +137,14 @@ class GroupSites:
         """The problems of the sites, one sentence each: an unfinished switch, missing voters, fenced brokers, or a lost majority."""
         # During a switch the brokers' lists of voters differ, which `voter_problems` would report.
         if goal := self._best.goal:
-            cause = self._best.obstacle or ("the master goes on with it" if self._best.master else "it waits for a master")
+            cause = self._best.obstacle or ("the master is still working on it" if self._best.master else "it waits for a master")
             found = [f"the switch to {', '.join(goal)} is not finished: {cause}"]
         else:
             blank = [member for member, state in self._states.items() if state.blank]
             found = voter_problems([report.config for report in self.main], blank)
         found += [
-            f"{member_id(report)} at {report.info.address} is fenced, because a forced switch has begun generation {self._generation} "
-            "without it: let it reach the new voters, and it follows them"
+            f"{member_id(report)} at {report.info.address} is fenced (it gets no clients), because it has missed a forced switch "
+            f"(generation {self._generation}): let it connect to the new voters, and it rejoins the group"
             for report in self._fenced
         ]
         return found + self._lost_generation() + (self._empty_majority() if self._empty else self._lost_majority())
@@ -157,9 +157,9 @@ class GroupSites:
         if not self._generation or any(map(self._may_be_current, self._reports)):
             return []
         return [
-            f"the name servers hide this group, because none of its brokers has generation {self._generation}: start the voters of the "
-            f"last forced switch; if their stores are gone for good, as after a restore, run `trmq ha retire {self._name} --force` "
-            "while these brokers run"
+            "the name servers hide this broker group, because none of its running brokers knows its last forced switch (generation "
+            f"{self._generation}): start the voters of the last forced switch; if their data is lost permanently, as after a restore, run "
+            f"`trmq ha retire {self._name} --force` while the present brokers run"
         ]
 
     def _may_be_current(self, report: BrokerReport) -> bool:
@@ -182,8 +182,8 @@ class GroupSites:
             return []
         what = "only standbys run" if missing == voters else "the voters have no majority"
         return [
-            f"{what}: start {', '.join(sorted(missing))} with the old stores; if these are lost, run {self._force(self._states)}, "
-            "which may lose acknowledged messages"
+            f"{what}: start {', '.join(sorted(missing))} with the old data directories; if these are lost, run "
+            f"{self._force(self._states)}, which may lose acknowledged messages"
         ]
 
     def _empty_majority(self) -> list[str]:
@@ -195,8 +195,8 @@ class GroupSites:
         voters = set(self._best.voters)
         members = voters if self._best.member in voters else self._states.keys() - set(self._empty)
         return [
-            f"a majority of the voters ({', '.join(self._empty)}) has returned with empty stores, so acknowledged messages may be lost: "
-            f"bring one of their stores back, or consent with {self._force(members)}"
+            f"a majority of the voters ({', '.join(self._empty)}) has returned with empty data directories, so acknowledged messages may "
+            f"be lost: restore the data directory of one of these voters, or confirm the possible loss with {self._force(members)}"
         ]
 
     def _force(self, members: Iterable[str]) -> str:

@@ -57,7 +57,10 @@ async def shares_of(mq: Client, groups: Mapping[str, GroupAddresses], topics: Se
 
     found, failures = await ask_each(sorted(groups), lambda group: _of_group(partial(ask, group), group, topics, fields))
     reasons = {group: str(error).removesuffix(UNREACHABLE_HINT) for group, error in failures.items()}
-    return [*found.values(), *(Shares({}, f"The numbers lack broker group {group}: {why}.", True) for group, why in reasons.items())]
+    return [
+        *found.values(),
+        *(Shares({}, f"The numbers do not include broker group {group}: {why}.", True) for group, why in reasons.items()),
+    ]
 
 
 async def _of_group(ask: Ask, group: str, topics: Sequence[str], fields: Mapping[str, str]) -> Shares:
@@ -92,7 +95,10 @@ async def _in_pages(ask: Ask, group: str, fields: Mapping[str, str]) -> dict[str
 
 def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
     """Turn a trmq broker's numbers of one topic into a share."""
-    damaged = f"The numbers lack {numbers.unreadable_queues} unreadable queues of {topic} in broker group {group}: run `trmq store check`."
+    damaged = (
+        f"The numbers do not include {numbers.unreadable_queues} unreadable queues of {topic} in broker group {group}: run `trmq store "
+        "check`."
+    )
     return {
         "queues": numbers.queues,
         "messages": numbers.messages,
@@ -128,7 +134,7 @@ async def _as_apache_tells(ask: Ask, topic: str) -> dict[str, Any] | None:
             return None
         if not is_denial(error):
             raise
-        share["unknown"] = f"Some numbers need more rights: {error.remark}."
+        share["unknown"] = f"Some numbers need more permissions: {error.remark}."
     return share
 
 

@@ -19,7 +19,8 @@ from .waiting import open_transactions, pending_timers, waiting_counts
 SUMMED = ("queues", "messages", "bytes", "in_per_s", "bytes_in_per_s", "out_per_s")
 WAITING = {"timers": pending_timers, "transactions": open_transactions}
 NO_WAITING = (
-    "Timers and transactions are not counted: a broker group does not answer, is still counting, or runs Apache RocketMQ or an older trmq."
+    "Scheduled messages and transactions are not counted: a broker group does not answer, is still counting, or runs Apache RocketMQ or "
+    "an older trmq."
 )
 
 
@@ -78,7 +79,7 @@ async def topic_row(mq: Client, name: str) -> dict[str, Any]:
             row[kind] = None if found["unknown"] else found["total"]
             row["unknown"] += found["unknown"]
     gone = await Internals(mq.admin).broker_groups.gone(route)
-    row["unknown"] += [f"The numbers lack broker group {group}: it is down." for group in gone]
+    row["unknown"] += [f"The numbers do not include broker group {group}: it is down." for group in gone]
     return row
 
 

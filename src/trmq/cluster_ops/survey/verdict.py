@@ -43,7 +43,7 @@ def verdict(groups: Sequence[Mapping[str, Any]], only: str | None = None) -> str
             return f"{subject} cannot be checked: the brokers of {denied} refuse this user."
     if any(group["problems"] for group in groups):
         if all(group.get("spare_brokers") for group in groups):  # after a colon, the good outlook would read as the cause
-            return f"{subject} is not healthy, but sends would survive the failure of {_spare(groups)}."
+            return f"{subject} is not healthy, but it can still tolerate the failure of {_spare(groups)}."
         state = "not healthy"
     else:
         state = "healthy, with warnings" if any(group.get("warnings") for group in groups) else "healthy"
@@ -58,7 +58,7 @@ def _outlook(groups: Sequence[Mapping[str, Any]]) -> str:
         return f"sends to {names} may fail now"
     if names := having(0):
         return f"the failure of one broker can stop the sends to {names}"
-    return f"{_spare(groups)} may fail"
+    return f"it can tolerate the failure of {_spare(groups)}"
 
 
 def _spare(groups: Sequence[Mapping[str, Any]]) -> str:

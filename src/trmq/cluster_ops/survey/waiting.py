@@ -12,7 +12,7 @@ from trmq.errors import ConfigError, RemoteRefused
 from trmq.wire.codes import is_denied
 from trmq.wire.waiting import ROWS_MAX, Kind
 
-NAMES = {"timers": "pending timers", "transactions": "open transactions"}
+NAMES = {"timers": "pending scheduled messages", "transactions": "open transactions"}
 OF_A_TRANSACTION = "producer_group", "checks"
 """The keys of a row that only a transaction has."""
 
@@ -48,8 +48,8 @@ async def waiting_counts(mq: Client) -> dict[str, dict[str, int]] | None:
 def gaps_of(told: Told[Any]) -> list[str]:
     """Sentences about the broker groups whose answer is missing or may be old."""
     return [
-        *(f"Broker group {name} did not tell its part: {error}" for name, error in sorted(told.failures.items())),
-        *(f"Broker group {name} is away, so its part is missing." for name in sorted(set(told.gone))),
+        *(f"Broker group {name} did not return its messages: {error}" for name, error in sorted(told.failures.items())),
+        *(f"Broker group {name} is not available, so its messages are missing." for name in sorted(set(told.gone))),
         *(f"A slave answered for broker group {name}, and may be behind." for name in told.by_slave if name in told.answers),
     ]
 

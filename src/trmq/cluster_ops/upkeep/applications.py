@@ -34,7 +34,9 @@ async def add_application(mq: Client, folder: ClusterFolder, name: str, rights: 
         folder.notes.password_times[name] = now_ms()
         folder.commit(_application_files(folder, user) if is_new else folder.edited(name, {"secretKey": user.secret_key}))
     elif user is None:
-        raise ConfigError(f"the cluster has a user {name} already: choose another name, or give it rights with `trmq user allow`")
+        raise ConfigError(
+            f"the cluster has a user {name} already: choose another name, or give that user permissions with `trmq user allow`"
+        )
     for access in lacking:
         await access.create_user(name, user.secret_key)
     # The groups may differ after an interruption, so each keeps what it has.
@@ -52,11 +54,11 @@ async def add_application(mq: Client, folder: ClusterFolder, name: str, rights: 
 def _user_in(folder: ClusterFolder, name: str) -> Credentials | None:
     """The user in the application's folder `name`, or None if that is new. Raises `ConfigError` if the name does not suit."""
     if not NAME.fullmatch(name):
-        raise ConfigError(f"{name!r} cannot name a folder and a user: use up to 64 letters, digits, - and _")
+        raise ConfigError(f"{name!r} is not a valid name for a directory and a user: use up to 64 letters, digits, - and _")
     taken = {*RESERVED, *map(folder_name, folder.any_machine().all_hosts)}
     config = folder.applications().get(name)
     if name.lower() in taken or ((folder.top / name / CONF).exists() and (config is None or config.access_key != name)):
-        raise ConfigError(f"{folder.top / name} has another purpose: choose another name for the application")
+        raise ConfigError(f"{folder.top / name} is used for something else: choose another name for the application")
     return None if config is None else config.client_user
 
 
@@ -69,7 +71,7 @@ def _application_files(folder: ClusterFolder, user: Credentials) -> Files:
         values |= {"tls.enable": "true", "tls.client.trustCertPath": CA_CERTIFICATE}
         files[f"{user.access_key}/{CA_CERTIFICATE}"] = authority
     values |= {"accessKey": user.access_key, "secretKey": user.secret_key}
-    comment = f"# For the application {user.access_key}, and for the proxy beside it. Paths are relative to this file.\n"
+    comment = f"# For the application {user.access_key}, and for its sidecar proxy. Paths are relative to this file.\n"
     return files | {f"{user.access_key}/{CONF}": (comment + format_properties(values)).encode()}
 
 
@@ -111,9 +113,9 @@ async def mend_restored_users(mq: Client, folder: ClusterFolder, since_ms: int) 
         for name, user in users.items():
             if name in passwords and folder.notes.password_times.get(name, 0) >= since_ms:
                 await access.update_user(name, password=passwords[name])
-                sentences.append(f"{name} keeps its present password. The one in the backup is not valid.")
+                sentences.append(f"{name} keeps its present password. The password in the backup is not valid.")
             elif user.has_two_passwords:
-                sentences.append(f"Warning: {name} has its old password again. End it with `trmq user update {name} --drop-old`.")
+                sentences.append(f"Warning: {name} has its old password again. Revoke it with `trmq user update {name} --drop-old`.")
     return list(dict.fromkeys(sentences))
 
 

@@ -77,7 +77,7 @@ class Backups:
         try:
             disk.lock(path)
         except StoreLocked:
-            raise ConfigError(f"another backup into {self._folder} is running: wait for its end") from None
+            raise ConfigError(f"another backup into {self._folder} is running: wait until it has finished") from None
         try:
             yield
         finally:

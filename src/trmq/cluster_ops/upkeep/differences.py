@@ -38,16 +38,16 @@ def refuse_other_folder(host: str, present: str, wanted: str, *, is_running: boo
     # The folder is that of another cluster with the same names, or a colleague has changed the secret with a newer copy of it.
     if _has_other_secret(old, new):
         raise ConfigError(
-            f"{host} has a secret that this folder lacks: use the newest copy of the cluster's folder; "
-            f"if the machine has belonged to another cluster, stop it and empty its {HOME}"
+            f"{host} has a secret that this cluster directory lacks: use the newest copy of the cluster directory; if the machine has "
+            f"belonged to another cluster, stop it and empty its {HOME}"
         )
     # A stopped machine may have got the wrong folder by hand. The right one mends that.
     if is_running and (other := plain_host(old.get("machineName", ""))) != host:
-        raise ConfigError(f"the name {host} leads to a machine that runs as {other or 'something else'}: correct the name, or --ssh")
+        raise ConfigError(f"the name {host} resolves to a machine that runs as {other or 'something else'}: correct the name, or --ssh")
     if key := next((key for key in changed_keys(present, wanted) if key in STORE_KEYS), None):
         raise ConfigError(
-            f"{host} has {key}={old.get(key, '')}, and would start without its messages if that changed: write it into the folder's "
-            f"{CONF}, or stop the machine, move its store, and change its own {CONF} too"
+            f"{host} has {key}={old.get(key, '')}, and would start without its messages if that changed: write that value into its {CONF} "
+            f"in the cluster directory, or stop the machine, move its data directory, and change its own {CONF} too"
         )
 
 
@@ -58,8 +58,8 @@ def refuse_older_folder(host: str, revision: str, known: Collection[str]) -> Non
     """
     if revision and revision not in known:
         raise ConfigError(
-            f"{host} has its files from another copy of the cluster's folder: use that copy; "
-            "if it is lost, see with --dry-run what this one would change, and then add --overwrite"
+            f"{host} has its files from another copy of the cluster directory: use that copy; if it is lost, see with --dry-run what this "
+            "copy would change, and then add --overwrite"
         )
 
 

@@ -75,7 +75,7 @@ class GroupView:
         """The obstacle to counting on this machine's broker: it must run without a problem, follow the master, and have its log."""
         who = f"the broker of {self.name} on {host}"
         if (report := self.reports.get(host)) is None:
-            return f"the voter {host} of {self.name} is none of the machines in the folder"
+            return f"the voter {host} of {self.name} is not among the machines in the cluster directory"
         if report.error:
             return f"{who} does not answer ({report.error})"
         if self.goal is None:
@@ -86,7 +86,7 @@ class GroupView:
         if problem := member["problem"] or "; ".join(damage_problems([member])[:1]):
             return f"{who} has a problem ({problem})"
         if (state := report.site) is None or state.member != self._ids[host]:
-            return f"{who} is not the voter {self._ids[host]} that its folder describes"
+            return f"{who} is not the voter {self._ids[host]} that the cluster directory describes"
         if host == self.master:
             return "" if report.ha is not None and report.ha.master else f"{who} is becoming the master"
         if state.blank or state.master != self._state.member or report.runtime.get("haState") != FOLLOWING:

@@ -57,7 +57,7 @@ class Lookout:
         reports = dict(zip(infos, await ask_all(self._mq, list(infos.values())), strict=True))
         refusals = [report.error for report in reports.values() if report.denied]
         if refusals and all(report.error for report in reports.values()):
-            raise ConfigError(f"the cluster refuses the operator's user ({refusals[0]}): use the newest copy of its folder")
+            raise ConfigError(f"the cluster refuses the operator's user ({refusals[0]}): use the newest copy of the cluster directory")
         if trio.current_time() >= self._marked_at + LAG_MAX_S:
             self._marked_at = trio.current_time()
             self._marks.clear()
@@ -98,7 +98,7 @@ class Lookout:
                 seen.add(text)
                 deadline = trio.current_time() + STALL_S
             if trio.current_time() >= deadline:
-                raise Stalled(f"waited {STALL_S:.0f} s in vain {purpose}, because {text}")
+                raise Stalled(f"gave up after waiting {STALL_S:.0f} s {purpose}, because {text}")
             if trio.current_time() >= quiet_until:
                 self._report.status(f"waiting {purpose}: {text}")
             await trio.sleep(LOOK_S)

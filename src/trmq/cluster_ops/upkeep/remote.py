@@ -137,7 +137,7 @@ class Remote:
         """Run these lines of shell as root, up to the first that fails. Returns the output of each line that `answer` has made."""
         is_root = require('[ "$(id -u)" = 0 ]', "the command of --ssh must log in as root, or end with sudo")
         # The script of an interrupted roll may still run here, as with a long upgrade. Or a colleague rolls at this moment.
-        is_alone = require("flock -n 9", "another roll is still working there: wait for its end")
+        is_alone = require("flock -n 9", "another roll is still working there: wait until it has finished")
         script = "\n".join(
             ["set -eu", "main() {", "cd /", is_root, f"exec 9>{LOCK}", is_alone, *lines, f"echo '{ANSWER}'", "}", "main </dev/null", ""]
         )

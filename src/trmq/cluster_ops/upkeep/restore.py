@@ -32,7 +32,7 @@ async def restore_store(folder: ClusterFolder, remote: Remote, report: Reporter,
     stores = {one: store_paths(folder.text_of(folder_name(one))) for one in folder.machines()}
     states = {one: await remote.inspect(one, stores[one]) for one in stores}
     path = shlex.quote(f"{backup}/{MANIFEST}")
-    is_there = require(f"[ -f {path} ]", f"{backup} has no {MANIFEST}: name a folder that `trmq cluster backup` has written")
+    is_there = require(f"[ -f {path} ]", f"{backup} has no {MANIFEST}: give a directory that `trmq cluster backup` has written")
     (text,) = await remote.run(host, "read the backup", is_there, answer(f"cat {path}"))
     manifest = decode_manifest(text, Path(backup))
     _check_groups(folder, manifest)
@@ -64,9 +64,12 @@ def _parse_source(folder: ClusterFolder, source: str) -> tuple[str, str]:
     voters = folder.any_machine().machine_hosts
     name, separator, path = source.partition(":/")
     if not separator:
-        raise ConfigError(f"{source} names no backup: give a machine and the whole path there, as in {voters[0]}:/var/backups/trmq/NAME")
+        raise ConfigError(
+            f"{source} is not the location of a backup: give a machine and the absolute path on it, as in "
+            f"{voters[0]}:/var/backups/trmq/NAME"
+        )
     if plain_host(name) not in voters:
-        raise ConfigError(f"{name} is no voter of this cluster: copy the backup to one of {', '.join(voters)}")
+        raise ConfigError(f"{name} is not a voter of this cluster: copy the backup to one of {', '.join(voters)}")
     return plain_host(name), str(PurePosixPath(f"/{path}"))
 
 

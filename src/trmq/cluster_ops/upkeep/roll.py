@@ -58,7 +58,7 @@ class Roll:
         self._options = options
         self._config = folder.any_machine()
         if unknown := [host for host in options.only if host not in self._config.all_hosts]:
-            raise ConfigError(f"{unknown[0]} is no machine of this cluster: name some of {', '.join(self._config.all_hosts)}")
+            raise ConfigError(f"{unknown[0]} is not a machine of this cluster: choose from {', '.join(self._config.all_hosts)}")
         self._hosts = options.only or self._config.all_hosts
         self._has_all_machines = not options.only
         self._lookout = Lookout(mq, self._config, self._config.voter_id_of | folder.notes.removed, report)
@@ -114,14 +114,18 @@ class Roll:
             return await self._remote.inspect(host, store_paths(self._text(host)))
         except MachineFailed as error:
             others = " ".join(other for other in self._hosts if other != host)
-            remedy = f"; to go on without it, name the others: trmq cluster roll {others}" if others else ""
+            remedy = (
+                f"; to continue without that machine, give the other machines as arguments: trmq cluster roll {others}" if others else ""
+            )
             raise MachineFailed(f"{error}\nThis round has changed nothing{remedy}") from None
 
     def _check_machines(self, states: Mapping[str, MachineState], running: Sequence[str]) -> None:
         """Raise `ConfigError` if the folder would harm a machine."""
         for host, state in states.items():
             if host in running and state.is_stopped:
-                raise ConfigError(f"{host} runs trmq, but not as its service: stop it there, and move its folder with the store to {HOME}")
+                raise ConfigError(
+                    f"{host} runs trmq, but not as the systemd service: stop it there, and move its directory, with the data, to {HOME}"
+                )
             refuse_other_folder(host, state.text, self._text(host), is_running=host in running)
             if not (self._options.overwrites or self._options.is_dry_run):
                 refuse_older_folder(host, state.revision, self._folder.notes.revisions)
@@ -133,14 +137,16 @@ class Roll:
             for view in self._in_use(views):
                 wanted_voters(self._config, view)
         elif restarts and self._options.waits and (still_running := [host for host in notes.removed if _answers(host, views)]):
-            raise ConfigError(f"{still_running[0]} was removed, and must stop before others restart: roll all machines, without names")
+            raise ConfigError(
+                f"{still_running[0]} was removed, and must stop before others restart: run `trmq cluster roll` without machine names"
+            )
         # All machines were lost, or the only ones with the messages were removed. An empty cluster would look healthy.
         may_start_empty = self._options.may_start_empty or (notes.is_new and not notes.removed)
         others_have_stores = not self._has_all_machines and views[0].is_founded
         if not (may_start_empty or others_have_stores or any(state.has_store for state in states.values())):
             raise ConfigError(
-                "no machine has a store, so the cluster would start without its messages and users: run `trmq cluster restore`, "
-                "or add the machines again that have them; to begin with none, add --start-empty"
+                "no machine has a data directory with data, so the cluster would start without its messages and users: run `trmq cluster "
+                "restore`, or add the machines that have the data again; to start without data, add --start-empty"
             )
 
     def _reason_to_restart(self, host: str, state: MachineState) -> str:
@@ -176,7 +182,9 @@ class Roll:
                 views = await self._lookout.groups()
                 if _answers(host, views) or views[0].master is None:
                     raise
-                self._report.say(f"{error}\n{host}: its brokers do not run. It has the cluster's secrets, so keep it off, or erase it.")
+                self._report.say(
+                    f"{error}\n{host}: its brokers do not run. It has the cluster's secrets, so keep it switched off, or erase it."
+                )
             del self._folder.notes.removed[host]
             self._folder.commit()
 
@@ -184,10 +192,10 @@ class Roll:
         """Stop one removed machine, unless its name leads to another machine by now."""
         state = await self._remote.inspect(host)
         if state.file and not is_file_of(host, state.text, self._text(self._hosts[0])):
-            raise MachineFailed(f"{host} was not stopped, because that name leads to a machine with another file")
-        self._report.say(f"{host}: stopping for good")
+            raise MachineFailed(f"{host} was not stopped, because that name resolves to a machine with another configuration file")
+        self._report.say(f"{host}: stopping permanently")
         await self._remote.retire(host)
-        self._report.say(f"{host}: stopped. Its store still has the messages, so erase {HOME} there.")
+        self._report.say(f"{host}: stopped. Its data directory still has the messages, so erase {HOME} there.")
 
     async def _restart_each(self, reasons: Mapping[str, str], files: Mapping[str, Mapping[str, bytes]]) -> None:
         """Restart these machines, one at a time. Those with a problem come first, and the masters last."""
@@ -196,7 +204,7 @@ class Roll:
             host = min(left, key=partial(_importance, self._in_use(await self._lookout.groups())))
             left.remove(host)
             if self._options.waits:
-                await self._lookout.wait(f"until the cluster can spare {host}", partial(self._why_needed, host))
+                await self._lookout.wait(f"until the cluster can work without {host}", partial(self._why_needed, host))
             self._report.say(f"{host}: restarting {reasons[host]}")
             await self._remote.restart(host, files[host], self._options.command)
             if self._options.waits:

@@ -26,15 +26,18 @@ def wanted_voters(config: BrokerConfig, view: GroupView) -> list[str]:
     Raises `ConfigError` if the folder has too few machines of that site, or lacks a voter that nobody has removed.
     """
     if unknown := [voter for voter in view.voters if voter not in view.reports]:
-        raise ConfigError(f"{view.name} has the voter {unknown[0]}, which this folder lacks: use the newest copy of the cluster's folder")
+        raise ConfigError(
+            f"{view.name} has the voter {unknown[0]}, which this cluster directory lacks: use the newest copy of the cluster directory"
+        )
     staying = [host for host in view.voters if host in config.all_hosts]
     sites = [list(site) for site in (config.machine_hosts, config.standby_hosts) if set(site).intersection(staying)]
     # An operator has chosen voters from both sites, and they stay.
     wanted = sites[0] if len(sites) == 1 else staying
     if staying != view.voters and len(wanted) < VOTERS_MIN:
         raise ConfigError(
-            f"{view.name} has the voters {', '.join(view.voters)}, and too few of that site would remain: move the vote with "
-            "`trmq ha switch`, or add them again with `trmq cluster add-machine`, and remove them after the new machines have been rolled"
+            f"{view.name} has the voters {', '.join(view.voters)}, and too few of that site would remain: make the other site the voters "
+            "with `trmq ha switch`, or add the removed machines again with `trmq cluster add-machine`, and remove them after the new "
+            "machines have been rolled"
         )
     return wanted
 
@@ -72,4 +75,4 @@ async def _take(mq: Client, config: BrokerConfig, view: GroupView, step: VoterSt
     else:
         peers.pop(view.id_of(step.remove), None)
     await mq.admin.elections.change_voters(master.info.address, ";".join(f"{member}-{at}" for member, at in peers.items()))
-    return f"{step.add} is a voter of {view.name} now" if step.add else f"{step.remove} is no voter of {view.name} any more"
+    return f"{step.add} is a voter of {view.name} now" if step.add else f"{step.remove} is no longer a voter of {view.name}"

@@ -72,7 +72,9 @@ def read_manifest(backup: Path) -> Manifest:
     if not (backup / MANIFEST).is_file():
         if (backup / FILES).is_dir():
             raise damaged(backup, f"{MANIFEST} is missing")
-        raise ConfigError(f"{backup} has no {MANIFEST}: give a folder that `trmq store backup` has written, and then the new store")
+        raise ConfigError(
+            f"{backup} has no {MANIFEST}: give a directory that `trmq store backup` has written, and then the new data directory"
+        )
     return decode_manifest((backup / MANIFEST).read_bytes(), backup)
 
 
@@ -90,5 +92,5 @@ def decode_manifest(text: bytes, backup: Path) -> Manifest:
     # A restore writes to these paths, so none may lead out of the store.
     for path in manifest.files:
         if path.partition("/")[0] not in TOPS or ".." in PurePath(path).parts:
-            raise damaged(backup, f"{path} is no file of a store")
+            raise damaged(backup, f"{path} does not belong in a data directory")
     return manifest

@@ -37,7 +37,9 @@ def new_folder(folder: Path, marker: str, tops: Sequence[str]) -> Iterator[None]
         must_be_empty(folder, but=[LOCK_PATH, *([marker, *tops] if (folder / marker).exists() else [])])
         for link in filter(Path.is_symlink, _tree(own)):
             if link.is_dir() and not all(path.is_dir() for path in _tree([link])):
-                raise ConfigError(f"{link} leads to {link.resolve()}, which has files: remove the link, or them if they are unused")
+                raise ConfigError(
+                    f"{link} points to {link.resolve()}, which has files: remove the link, or remove these files if they are unused"
+                )
 
     # Check before locking, because the lock would add a file to a folder that is in use. Then check again under the lock.
     check()
@@ -63,10 +65,10 @@ def new_folder(folder: Path, marker: str, tops: Sequence[str]) -> Iterator[None]
 def must_be_empty(folder: Path, but: Sequence[str] = ()) -> None:
     """Raise `ConfigError` if `folder` is a file, or has a file at any depth. The names in `but` are not looked at."""
     if folder.exists() and not folder.is_dir():
-        raise ConfigError(f"{folder} is a file: give a new or empty folder")
+        raise ConfigError(f"{folder} is a file: give a new or empty directory")
     for path in _tree(folder / name for name in names_in(folder) if name not in but):
         if not path.is_dir():
-            raise ConfigError(f"{folder} is not empty (it has {path.relative_to(folder)}): give a new folder, or move this one away")
+            raise ConfigError(f"{folder} is not empty (it has {path.relative_to(folder)}): give a new directory, or move this one away")
 
 
 @contextmanager
@@ -91,11 +93,11 @@ def _locked(folder: Path) -> Iterator[RealDisk]:
         folder.mkdir(0o700, parents=True, exist_ok=True)
         trio.run(_sync, disk, [path.parent for path in made])
         if not os.access(folder, os.W_OK):
-            raise ConfigError(f"this user may not write in {folder}: give another folder")
+            raise ConfigError(f"this user may not write in {folder}: give another directory")
         try:
             disk.lock(LOCK_PATH)
         except StoreLocked:
-            raise ConfigError(f"another process is writing in {folder}: wait for its end, or give another folder") from None
+            raise ConfigError(f"another process is writing in {folder}: wait until it has finished, or give another directory") from None
         try:
             yield disk
         finally:

@@ -39,7 +39,10 @@ def restore_backup(backup: Path, store: Path, meter: Progress, commit_log: Path 
     meter.total = manifest.used
     log = logs[Path()]
     if any(folder.resolve().is_relative_to(backup.resolve()) for folder in (store, log)) or store.is_relative_to(log):
-        raise ConfigError(f"the folders {backup}, {store} and {log} overlap: give the backup, the store and its log one each")
+        raise ConfigError(
+            f"the directories {backup}, {store} and {log} overlap: give separate paths for the backup, the data directory and the "
+            "commit log"
+        )
     for path, content in manifest.files.items():
         if not (files / path).is_file() or (files / path).stat().st_size != content.length:
             raise damaged(backup, f"{FILES}/{path} is missing or has another size")
@@ -70,7 +73,7 @@ def _link_log(link: Path, log: Path) -> None:
     log.mkdir(0o700, parents=True, exist_ok=True)
     if link.resolve() != log.resolve():
         if os.path.lexists(link):
-            raise ConfigError(f"{link} exists, and does not lead to {log}: remove it")
+            raise ConfigError(f"{link} exists, and does not point to {log}: remove it")
         link.symlink_to(log, target_is_directory=True)
 
 

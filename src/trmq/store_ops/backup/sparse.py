@@ -90,7 +90,7 @@ def must_be_apart(root: Path, files: Iterable[str]) -> None:
 
 
 def _name_taken(path: Path) -> ConfigError:
-    return ConfigError(f"{path} exists already, perhaps in other capitals: give a folder on a disk that tells Orders from orders")
+    return ConfigError(f"{path} exists already, perhaps with other upper and lower case: give a directory on a case-sensitive file system")
 
 
 def _without_zeros(at: int, data: bytes) -> Iterator[Piece]:

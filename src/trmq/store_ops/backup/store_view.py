@@ -56,18 +56,22 @@ class StoreView:
         disk = self._disk
         store = self._store
         if disk.exists(lost_tail.PATH) or disk.exists(dropping.PATH) or self._begins_late():
-            raise ConfigError(f"{store} lacks a part of its log until it has copied that again: back up the master's store")
+            raise ConfigError(
+                f"{store} lacks a part of its log until its broker has copied that part again: back up the master's data directory"
+            )
         if self._open and not self._checkpoints.abort_is_ours():
-            raise ConfigError(f"Apache's broker runs on {store}, or has crashed there: back up that store after a clean stop")
+            raise ConfigError(f"Apache's broker runs on {store}, or has crashed there: back up that data directory after a clean stop")
         if not self.segments and (self._marks.flushed or self._topics):
-            raise ConfigError(f"the store has had messages, but {self._log} has no log: give storePathCommitLog with --commit-log")
+            raise ConfigError(f"the data directory has had messages, but {self._log} has no log: give storePathCommitLog with --commit-log")
 
     def _begins_late(self) -> bool:
         """Whether this log lacks older records that its broker group still has. See `lacksFrom` in `group_file`."""
         try:
             start = msgspec.json.decode(read_file(self._disk, group_file.PATH) or b"{}", type=group_file.Known).lacks_from
         except ValueError as error:
-            raise StoreMismatch(f"{self._store / group_file.PATH} cannot be read ({error}): back up another broker's store") from None
+            raise StoreMismatch(
+                f"{self._store / group_file.PATH} cannot be read ({error}): back up another broker's data directory"
+            ) from None
         return start is not None and all(start < base for base in self.segments)
 
     def _find_end(self) -> tuple[int, int]:
@@ -117,5 +121,5 @@ class StoreView:
             return "the log was truncated"
         # Recovery of the copy would dispatch the log from `old.queues` on, but retention has deleted the segment with that offset.
         if self.segments[:1] != later.segments[:1] and min(later.segments, default=0) > old.queues:
-            return "retention was faster than the copy"
+            return "retention deleted files before they were copied"
         return None

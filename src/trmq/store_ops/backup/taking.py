@@ -31,7 +31,7 @@ def take_backup(store: Path, target: Path, meter: Progress, commit_log: Path = P
     """
     logs = log_folders(store, commit_log, store)
     if any(target.resolve().is_relative_to(folder.resolve()) for folder in (store, *logs.values())):
-        raise ConfigError(f"{target} lies inside the store: give a folder outside it, best on another disk")
+        raise ConfigError(f"{target} lies inside the data directory: give a directory outside it, preferably on another disk")
     began_ms = int(datetime.now().timestamp() * 1000)
     copies = {inner: LiveCopy(store / inner, log, target / FILES / inner, meter.count) for inner, log in logs.items()}
     with new_folder(target, UNFINISHED, (FILES, MANIFEST)):
@@ -57,6 +57,6 @@ def _check_room(target: Path, size: int, open_logs: list[Path]) -> None:
     shares_disk = any(log.exists() and log.stat().st_dev == target.stat().st_dev for log in open_logs)
     if shares_disk and size > NOTICEABLE * total > 0 and disk.usage("") + size / total > limit:
         raise ConfigError(
-            f"{amount(size)} in {target} would fill the broker's own disk beyond {limit:.0%}, where it deletes messages early: "
-            "give a folder on another disk"
+            f"{amount(size)} in {target} would fill the broker's own disk beyond {limit:.0%}, where the broker deletes messages early: "
+            "give a directory on another disk"
         )

@@ -217,7 +217,7 @@ def test_a_repeated_restore_removes_nothing_behind_a_link(original, store, tmp_p
         assert "which has files" in store(*words, *more).sentence
         assert other.read_text() == "of another broker"
     other.unlink()
-    assert "does not lead to" in store(*words, "--commit-log", tmp_path / "log2").sentence
+    assert "does not point to" in store(*words, "--commit-log", tmp_path / "log2").sentence
     assert store(*words, "--commit-log", log).code == 0
 
 
@@ -245,4 +245,4 @@ def test_a_target_that_ignores_capitals_does_not_mix_two_topics(original, store,
     for word, source, queues in ("backup", old, "files/consumequeue"), ("restore", tmp_path / "good", "consumequeue"):
         (tmp_path / word / queues / "Twin").mkdir(parents=True)
         (tmp_path / word / queues / "twin").symlink_to("Twin")
-        assert "other capitals" in store(word, source, tmp_path / word).sentence
+        assert "other upper and lower case" in store(word, source, tmp_path / word).sentence

@@ -121,7 +121,7 @@ def test_what_apache_ignores_gets_one_warning_and_serve_still_refuses_it(home):
     done = home.run("mqbroker -c ../conf/b -p traceOn=false", JAVA_OPT="-Xmn1g")
     assert "traceOn=true" in done.out
     assert {done.err.count(word) for word in ("ofAFork", "mean autoCreateTopicEnable?", "transientStore", "traceOn", "-Xmn1g")} == {1}
-    assert "ofAFork is not a key" in trmq("config", "check", home.bin / "../conf/b").err
+    assert "ofAFork is not a setting" in trmq("config", "check", home.bin / "../conf/b").err
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_what_apache_ignores_gets_one_warning_and_serve_still_refuses_it(home):
     [
         ("mqbroker -c", "aclEnable=true", "line 1: aclEnable"),
         ("mqbroker -c", "flushDiskType=SYNC", "line 1: flushDiskType"),
-        ("mqproxy -pc", '{"enableAcl": true}', "would be open"),
+        ("mqproxy -pc", '{"enableAcl": true}', "would accept every client"),
         ("mqproxy -pc", '{"authenticationProvider": "my.Own"}', "Java classes"),
         ("mqproxy -pc", '{"proxyMode": "both"}', "local or cluster"),
         ("mqproxy -pc", '/* a\nb */{"grpcServerPort" 1}', "line 2 is not JSON"),
@@ -293,7 +293,7 @@ def test_git_for_windows_keeps_the_line_ends_of_the_images_scripts():
         (["opt/store"], True, "opt/store", None),
         (["opt"], True, "opt/store", None),
         (["home/store", "opt/store"], True, "home/store", None),
-        (["opt/store"], False, "home/store", "run the broker as its owner"),
+        (["opt/store"], False, "home/store", "run the broker as the directory's owner"),
         ([], True, "home/store", "mount a volume there"),
     ],
 )

@@ -83,4 +83,4 @@ def test_the_exit_code_says_whether_something_was_lost(
     out, err = capsys.readouterr()
     assert json.loads(out) == {"lost": lost}
     assert (tmp_path / "store").exists() == bool(lost), "kept for whoever wants to know why"
-    assert bool(lost) == (f"stores and logs are in {tmp_path}" in err)
+    assert bool(lost) == (f"data directories and logs are in {tmp_path}" in err)

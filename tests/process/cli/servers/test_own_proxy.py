@@ -27,6 +27,6 @@ def test_it_names_a_wrong_password_and_takes_the_right_one_without_a_restart(tmp
         proxy.wait_until(lambda: NOT_ACCEPTED in proxy.errors(), "the wrong password is logged")
         assert get(metrics, "/readyz")[0] == 503
         file.write_text(keys)
-        proxy.wait_until(lambda: "keeps its password" in proxy.errors(), "the half-written file is logged")
+        proxy.wait_until(lambda: "continues to use its current password" in proxy.errors(), "the half-written file is logged")
         file.write_text(f"{keys}secretKey={ROOT.secret_key}\n")
         proxy.wait_until(lambda: get(metrics, "/readyz")[0] == 200, "the proxy is ready")

@@ -58,7 +58,7 @@ def test_a_dead_worker_takes_only_its_share_of_the_connections_and_comes_back(br
         peers = [stack.enter_context(Peer(port)) for _ in range(4)]
         assert all(map(is_served, peers))
         os.kill(pid_of(proxy, 2), signal.SIGKILL)
-        wait_until(lambda: "[worker-2] the worker has ended (killed by SIGKILL)" in proxy.errors(), "the death is logged")
+        wait_until(lambda: "[worker-2] the worker has exited (killed by SIGKILL)" in proxy.errors(), "the death is logged")
         assert sum(map(is_served, peers)) == 2
         for _ in range(2):
             with wait_until(lambda: Peer(port + FIRST_MASTER), "the master's port is open") as peer:
@@ -83,7 +83,7 @@ def test_a_hung_worker_is_replaced_also_without_metrics(broker: Server, tmp_path
             pid_of(proxy, 2, start=2)
         finally:
             proxy.end()  # a paused orphan would stay
-    assert proxy.errors().count("the worker has hung") == 1
+    assert proxy.errors().count("the worker has not responded") == 1
 
 
 async def test_only_a_silent_worker_is_killed_and_a_pause_of_the_machine_does_not_count(autojump_clock) -> None:

@@ -58,7 +58,7 @@ enableControllerMode=false
         err = process.errors()
         assert "Traceback" not in err
         if process is broker:
-            assert "these keys are known but not needed and have no effect" in err
+            assert "trmq knows these settings but does not need them, so they have no effect" in err
             assert "sendMessageThreadPoolNums" in err
     assert not (tmp_path / "store" / "abort").exists(), "stopped cleanly"
 
@@ -116,7 +116,7 @@ def test_it_ends_with_the_program_that_started_it(tmp_path: Path, run: Callable[
     [
         ([], "has to find its master: give --namesrv"),
         (["--namesrv-port", 0], "a slave runs no name server"),
-        (["-n", "127.0.0.1:1", "--namesrv-port", 0], "leave one of the two out"),
+        (["-n", "127.0.0.1:1", "--namesrv-port", 0], "remove one of the two"),
         (["--broker-id", 0], "brokerId above 0"),
     ],
 )

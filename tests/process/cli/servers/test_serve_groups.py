@@ -77,7 +77,7 @@ def test_a_dead_broker_comes_back_with_its_messages_and_the_topics_that_it_misse
     with serving(tmp_path, 2, "--groups", 2) as groups:
         send(groups.ports["b-g2"], "before", b"kept")
         os.kill(groups.pid_of("b-g2"), signal.SIGKILL)
-        wait_until(lambda: "[b-g2] the broker has ended (killed by SIGKILL)" in groups.errors(), "the death is logged")
+        wait_until(lambda: "[b-g2] the broker has exited (killed by SIGKILL)" in groups.errors(), "the death is logged")
         send(groups.ports["b"], "meanwhile")
         groups.pid_of("b-g2", start=2)
         wait_until(lambda: len(groups.queues("meanwhile")) == 2, "both groups have the topic", PROMPTLY_S, despite=())
@@ -239,7 +239,7 @@ def test_the_groups_reach_their_name_server_with_a_certificate_that_does_not_nam
         ("--groups 2 --namesrv-port 10921", "both --namesrv-port and listenPort of group 2"),
         ("--groups 3 --listen-port 65520", "listenPort=65540"),
         ("--groups 2 -c /dev/stdin", "must be a regular file"),
-        ("--groups 2 -n 127.0.0.1:1 --namesrv-port 0", "leave one of the two out"),
+        ("--groups 2 -n 127.0.0.1:1 --namesrv-port 0", "remove one of the two"),
     ],
 )
 def test_a_mistake_gets_one_sentence_and_starts_nothing(tmp_path: Path, line: str, words: str) -> None:

@@ -23,7 +23,7 @@ MISTAKES = {
     "serve --listen-port=": "--listen-port",
     "serve --role master": "sync_master",
     "serve --store a --store b": "--store is given more than once",
-    "serve data": "does not take 'data'",
+    "serve data": "does not accept 'data'",
     "serve --stor a": "did you mean --store",
     "serve --no-store": "--no-store",
     "serve --broker-id one": "'one'",
@@ -31,7 +31,7 @@ MISTAKES = {
     "serve --set a": "KEY=VALUE",
     "serve -p 1": "'-p'",
     "serve --listen_port 1": "did you mean --listen-port",
-    "serve -- a": "does not take",
+    "serve -- a": "does not accept",
     "namesrv -n a:1": "'-n'",
 }
 

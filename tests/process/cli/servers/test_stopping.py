@@ -41,7 +41,7 @@ def test_a_second_ctrl_c_ends_the_broker_at_once(broker: ServerProcess) -> None:
     broker.line("SIGINT: stopping")
     broker.send_signal(signal.SIGINT)
     assert broker.exit_code(8) == 130
-    broker.line("SIGINT: ending at once")
+    broker.line("SIGINT: exiting immediately")
 
 
 @pytest.mark.slow

@@ -136,7 +136,7 @@ async def test_white_lists_let_their_codes_pass(autojump_clock: MockClock) -> No
         ("authorizationEnabled=true", "authenticationEnabled=true"),
         ('initAuthenticationUser={"username":"a","password":"hush"}', "authenticationEnabled=true"),
         ('initAuthenticationUser={"username":"a","pasword":"hush"}', '"password"'),
-        (INNER + 'authenticationEnabled=true\ninitAuthenticationUser={"username":"a","password":"other"}', "two names"),
+        (INNER + 'authenticationEnabled=true\ninitAuthenticationUser={"username":"a","password":"other"}', "two different user names"),
         (INNER + "authenticationEnabled=true\nauthorizationEnabled=true\nauthenticationWhitelist=10", "authorizationWhitelist"),
         ("authenticationProvider=com.example.Ldap", "Java classes"),
         ("authorizationWhitelist=PULL", "request codes"),

@@ -130,7 +130,7 @@ async def test_an_older_or_a_silent_group_is_named(autojump_clock: MockClock) ->
 
         lab.brokers["b"].round.handlers[NUMBERS] = lambda *_: None
         both, _ = await topic_rows(mq)
-        assert (both["messages"], "lack broker group b" in both["unknown"][0]) == (1, True)
+        assert (both["messages"], "do not include broker group b" in both["unknown"][0]) == (1, True)
 
 
 async def test_a_user_sees_the_numbers_of_its_topic_and_the_names_of_others(autojump_clock: MockClock) -> None:

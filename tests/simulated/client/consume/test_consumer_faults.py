@@ -458,7 +458,7 @@ def test_what_becomes_of_a_failed_message_is_said_as_it_is() -> None:
     options = ConsumerOptions(group="g", subscriptions=(), max_reconsume_times=2)
     assert options.after_failure(1) == "it comes back later"
     assert options.after_failure(2) == "that was its last try: it is a dead letter, in %DLQ%g"
-    assert attrs.evolve(options, broadcasting=True).after_failure(0) == "a broadcast message is not repeated"
+    assert attrs.evolve(options, broadcasting=True).after_failure(0) == "a broadcast message is not retried"
 
 
 async def test_a_topic_that_does_not_exist_is_told_once(autojump_clock: Clock, caplog: pytest.LogCaptureFixture) -> None:

@@ -91,7 +91,7 @@ async def test_a_pause_of_all_covers_retries_and_allows_exceptions(autojump_cloc
         assert numbers(await rest(consumer, quiet=25)) == list(range(1, 10))
         consumer.resume()
         assert numbers(await rest(consumer)) == [0]
-        with pytest.raises(ConfigError, match="no queue of the topics"):
+        with pytest.raises(ConfigError, match="not a queue of the topics"):
             consumer.pause(trmq.MessageQueue("other", "a", 0))
 
 

@@ -88,7 +88,7 @@ async def test_handlers_that_all_hang_are_told(orderly: bool, autojump_clock: Cl
         await producer.send_many("T", [b"hang"] * 5)
         await trio.sleep(1000)
         (line,) = told(caplog)
-        assert f"has {4 if orderly else 3} messages waiting here, and took none for 15 minutes" in line
+        assert f"has {4 if orderly else 3} messages waiting here, and has handled none for 15 minutes" in line
         nursery.cancel_scope.cancel()
 
 

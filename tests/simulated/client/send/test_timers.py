@@ -31,7 +31,7 @@ async def test_messages_come_at_their_times_unless_recalled(autojump_clock: Mock
         assert [(message.body, (message.store_ms - began_ms) // 1000) for message in got] == [(b"20", 20), (b"30", 30), (b"40", 40)]
         with pytest.raises(RemoteRefused, match="timestamp invalid"):
             await producer.recall(late)
-        with pytest.raises(MessageIllegal, match="no recall handle"):
+        with pytest.raises(MessageIllegal, match="not a recall handle"):
             await producer.recall(await producer.send("T", b"now"))
         with pytest.raises(SendFailed, match="timerMaxDelaySec"):
             await producer.send("T", b"x", delay=timedelta(days=4))

@@ -49,7 +49,7 @@ async def test_the_ready_line_names_a_group_that_awaits_its_users(autojump_clock
         await made.restart_each(mq)
         await made.healthy(mq, "a-g2")
         client = Internals(mq.admin).remoting
-        assert (await ready_line(client, ("names.mq0.test", 9876), frozenset({"a"}))).endswith("each broker group takes sends.")
+        assert (await ready_line(client, ("names.mq0.test", 9876), frozenset({"a"}))).endswith("each broker group accepts sends.")
         line = await ready_line(client, ("names.mq0.test", 9876), frozenset({"a", "a-g2"}))
         assert line.startswith("The cluster is ready")
         assert "`trmq cluster add a-g2`" in line

@@ -15,7 +15,7 @@ async def test_the_first_sentence_follows_each_failure(autojump_clock, seed, mod
     async with group(mode, seed=seed) as made, made.lab.connect() as mq:
         slaves = made.others(await made.master())
         await trio.sleep(5)
-        assert verdict(await survey(mq, None)) == "The cluster is healthy: any one broker may fail."
+        assert verdict(await survey(mq, None)) == "The cluster is healthy: it can tolerate the failure of any one broker."
         made.crash(slaves[0], "power")
         assert verdict(await survey(mq, "a"), "a") == "Broker group a is not healthy: the failure of one broker can stop the sends to a."
         made.crash(slaves[1], "power")
@@ -28,7 +28,7 @@ async def test_a_group_of_the_machines_that_has_never_registered_is_a_problem(au
         for name in made.names:
             made[name].group_count = 2
         assert ["a-g2" in problem for problem in (await survey(mq, None))[0]["problems"]] == [True]
-        assert verdict(await survey(mq, None)) == "The cluster is not healthy, but sends would survive the failure of any one broker."
+        assert verdict(await survey(mq, None)) == "The cluster is not healthy, but it can still tolerate the failure of any one broker."
 
 
 async def test_the_refusal_of_a_former_master_is_not_shown_once_it_follows(autojump_clock, seed):

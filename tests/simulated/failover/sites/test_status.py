@@ -137,7 +137,7 @@ def test_a_master_that_only_the_name_servers_know_as_fenced_is_not_the_consoles_
 @pytest.mark.parametrize(("blank", "advised"), [([], "n0"), (["n1"], "n0,n1")])
 def test_empty_stores_are_never_advised_for_a_majority(blank, advised):
     problems = status(reports(["n0"], master="", declared=[]) + reports(blank, master="", declared=[], blank=True))["problems"]
-    assert not any("empty store" in problem for problem in problems)
+    assert not any("empty data director" in problem for problem in problems)
     assert f"`trmq ha switch {advised} -b a --force`" in problems[-1]
 
 

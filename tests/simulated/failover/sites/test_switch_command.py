@@ -45,7 +45,7 @@ async def test_an_interrupted_switch_is_repeated_after_the_death_of_the_master(a
             nursery.start_soon(switch_groups, mq, await plan_groups(mq, None, WEST, force=False))
             await until(lambda: bool(made[old].failover.sites.state().goal), 10)
             nursery.cancel_scope.cancel()
-        assert "the brokers go on" in capsys.readouterr().err
+        assert "the brokers continue" in capsys.readouterr().err
         made.crash(old)
         assert await switch_groups(mq, await plan_groups(mq, None, WEST, force=False)) == 0
         new = await made.master()
