@@ -135,7 +135,7 @@ def test_the_name_servers_environment_is_its_own() -> None:
         ("brokerId=-1", ["enableControllerMode"]),
         ("storeType=defaultRocksDB", ["RocksDB"]),
         ("transientStorePoolEnable=true", ["lose acknowledged messages"]),
-        ("aclEnable=true", ["authenticationEnabled", "open"]),
+        ("aclEnable=true", ["authenticationEnabled", "accept every client"]),
         ("authenticationEnabled=TRUE", ["innerClientAuthenticationCredentials"]),
     ],
 )
@@ -320,7 +320,7 @@ def test_updates_that_cannot_be_read_are_refused_with_their_file(text: bytes) ->
 
 def test_a_change_of_the_configuration_has_a_length() -> None:
     """An unknown key is compared with all known keys, which is slow for a long key."""
-    with pytest.raises(ConfigError, match="may have 16384 characters"):
+    with pytest.raises(ConfigError, match="may have at most 16384 characters"):
         changed(BrokerConfig(), "x" * 20_000 + "=1", "update")
 
 

@@ -36,7 +36,7 @@ async def test_set_changes_one_group_or_all(autojump_clock, capsys):
 async def test_a_refused_set_changes_nothing(autojump_clock, capsys):
     async with pair() as made, made.lab.connect() as mq:
         for key, value, words in (
-            ("haListenPort", "1", "change it in the broker's configuration file and restart the broker (not asked: other)"),
+            ("haListenPort", "1", "change it in the file and restart (not asked: other)"),
             ("fileReservedTim", "1", "did you mean fileReservedTime"),
             ("brokerPermission", "rw", "must be a whole number"),
         ):

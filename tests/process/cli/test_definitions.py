@@ -201,7 +201,7 @@ def test_only_a_flag_hides_messages(run, mq):
         producer.send("mails", b"hello", queue=mq.admin.route("mails").publish[-3])  # queue 5 of b
     fewer = {"topics": {"new": {}, "mails": {"queues": 2}}}
     assert "b: topic mails: queues 8 -> 2; this hides 1 message from consumers" in run("diff", fewer).out
-    assert "8 queues on b, and with 2 consumers would not see 1 of its messages" in run("apply", fewer).sentence
+    assert "8 queues on b, and with 2 queues, consumers would not see 1 of its messages" in run("apply", fewer).sentence
     assert "new" not in mq.admin.topics()
     assert run("apply", {"topics": {"mails": {"queues": 2, "read_queues": 6}}}).code == 0
     assert "lose their order" in run("diff", EXAMPLE.replace("16", "17")).out

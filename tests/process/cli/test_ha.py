@@ -119,7 +119,7 @@ def test_what_is_wrong_is_a_sentence() -> None:
     assert problems(dead, slave()) == ["member 0 at h:1 does not answer: cannot reach h:1: refused"]
     assert problems(slave()) == ["no master is registered: nothing can be sent to this group"]
     assert problems(master(behind), slave()) == ["slave h:9 is not in sync: 300.0 MiB behind"]
-    assert problems(master(), slave()) == ["1 registered, 0 connected: not every slave follows the master"]
+    assert problems(master(), slave()) == ["1 slave(s) registered, 0 connected: not every slave follows the master"]
     assert problems(master(GOOD), slave(read=NOW - 60_000)) == ["member 1 at h:3 has lost its master: silent for 60 s"]
     assert problems(master(GOOD), slave(read=0)) == ["member 1 at h:3 has lost its master: never heard"]
     assert problems(master(GOOD), slave(haState="not following")) == ["member 1 at h:3 has lost its master: not following"]

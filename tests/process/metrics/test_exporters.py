@@ -70,7 +70,7 @@ async def test_the_port_answers_whatever_other_peers_do(nursery, autojump_clock)
     with trio.fail_after(5):
         assert await idle[0].receive_some() == b""
         assert await ask(b"GET /readyz?verbose") == (200, b"ok\n")
-    assert await ask(b"GET /master") == (503, b"this server is no broker\n")
+    assert await ask(b"GET /master") == (503, b"this server is not a broker\n")
     source.why = "no master"
     assert await ask(b"GET /readyz") == (503, b"no master\n")
     assert await ask(b"HEAD /metrics") == (200, b"")

@@ -153,7 +153,7 @@ class Plan:
         queues = await self._queues(master, name) if removed else []
         if not (hidden := sum(one.max_offset - one.min_offset for one in queues if one.queue.queue_id in removed)):
             return ""
-        problem = f"has {present.read_queue_nums} queues on {master.name}, and with {wanted.read_queue_nums} consumers"
+        problem = f"has {present.read_queue_nums} queues on {master.name}, and with {wanted.read_queue_nums} queues, consumers"
         self._hides(name, f"{problem} would not see {hidden:,} of its messages", f'add "read_queues": {present.read_queue_nums}')
         return f"; this hides {count_of(hidden, 'message')} from consumers"
 

@@ -255,7 +255,7 @@ async def test_a_topic_with_messages_is_not_made_smaller_by_who_only_makes_sure_
         await mq.admin.create_topic("T", queues=8)  # nothing is in the others yet
         await mq.admin.create_topic("T", queues=16)
         await producer.send_many("T", [b"x"] * 32)
-        with pytest.raises(trmq.ConfigError, match="has 16 queues on a broker; with 8 consumers would not see 16 of its messages"):
+        with pytest.raises(trmq.ConfigError, match="has 16 queues on a broker; with 8 queues, consumers would not see 16 of its messages"):
             await mq.admin.create_topic("T", queues=8, read_queues=8)
         await mq.admin.create_topic("T", queues=8)
         route = await mq.admin.route("T")
