@@ -143,7 +143,11 @@ def test_a_master_without_room_is_not_well() -> None:
 
 @pytest.mark.parametrize(
     ("need", "slaves", "found"),
-    [("1", (), []), ("2", (GOOD,), []), ("2", (), ["a message needs 2 copies for SEND_OK, and only 1 can be made now"])],
+    [
+        ("1", (), []),
+        ("2", (GOOD,), []),
+        ("2", (), ["a message needs 2 copies for SEND_OK, and only 1 can be made now, because too few slaves are connected"]),
+    ],
 )
 def test_a_master_that_waits_for_slaves_it_has_not(need: str, slaves: tuple[HAConnectionRuntimeInfo, ...], found: list[str]) -> None:
     assert problems(attrs.evolve(master(*slaves), runtime={"haState": "master", "haNeed": need})) == found

@@ -293,7 +293,7 @@ def test_git_for_windows_keeps_the_line_ends_of_the_images_scripts():
         (["opt/store"], True, "opt/store", None),
         (["opt"], True, "opt/store", None),
         (["home/store", "opt/store"], True, "home/store", None),
-        (["opt/store"], False, "home/store", "run the broker as the directory's owner"),
+        (["opt/store"], False, "home/store", "run the broker as its owner"),
         ([], True, "home/store", "mount a volume there"),
     ],
 )
