@@ -924,7 +924,7 @@ class DeadLetters:
     ) -> list[Resent]:
         """Do what `resend` does for each of these, and return the results in their order. This is much faster than one call for each.
 
-        Up to 32 are resent at once, so their copies can change places. With `to_origin`, those of one sharding key keep their order.
+        Up to 48 are resent at once, so their copies can change places. With `to_origin`, those of one sharding key keep their order.
         """
 
 class PendingSend:

@@ -34,7 +34,9 @@ def test_a_switch_by_hand_and_what_becomes_of_the_surplus(group: Group) -> None:
     group.end(old)
 
     master = group.start("s", "--role", "sync_master", "--broker-id", 0)
-    assert group.status["problems"] == ["a message needs 2 copies for SEND_OK, and only 1 can be made now"]
+    assert group.status["problems"] == [
+        "a message needs 2 copies for SEND_OK, and only 1 can be made now, because too few slaves are connected"
+    ]
     group.produce("3")
     follower = group.start("m", *SLAVE)
     group.healthy()
