@@ -101,9 +101,20 @@ async def serve(consumer: Consumer, handler: Handler, concurrency: int, ordered_
 
 
 async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> None:
-    """Handle one message. An error that passes the message's `async with` ends `serve`, with one exception under pytest."""
+    """Call the handler inside `async with message`, which acks or nacks. Raises `ConfigError` if the handler could not run.
+
+    An error that passes the `async with` ends `serve`, with one exception under pytest.
+    """
+    result: object = None
     try:
-        await _call(handler, message)
+        async with message:
+            answer = handler(message)
+            is_awaitable = type(answer) is CoroutineType or inspect.isawaitable(answer)  # the first test is much faster
+            result = await answer if is_awaitable else NotRun(_not_async(handler))
+            if type(result) is NotRun:
+                message.state = DECIDED  # neither acked nor nacked: the consumer ends, and the queue's next owner gets it
+        if type(result) is NotRun:
+            raise result.error
     except (KeyboardInterrupt, SystemExit):
         consumer.stop()  # no other worker begins another message now
         raise
@@ -112,18 +123,6 @@ async def _handle(consumer: Consumer, handler: Handler, message: Delivery) -> No
         shared_by_tests = pytest_phase() not in (None, consumer.opened_in)
         if consumer.raise_errors or not (shared_by_tests and is_failed_check(error)):
             raise
-
-
-async def _call(handler: Handler, message: Delivery) -> None:
-    """Call the handler inside `async with message`, which acks or nacks. Raises `ConfigError` if the handler could not run."""
-    result: object = None
-    async with message:
-        answer = handler(message)
-        result = await answer if inspect.isawaitable(answer) else NotRun(_not_async(handler))
-        if type(result) is NotRun:
-            message.state = DECIDED  # neither acked nor nacked: the consumer ends, and the queue's next owner gets it
-    if type(result) is NotRun:
-        raise result.error
 
 
 async def _work(consumer: Consumer, handler: Handler) -> None:
