@@ -196,7 +196,8 @@ class Reconfiguration:
         me = self._election.me
         self.check_known(members)
         if me not in members or election.blank:
-            raise ConfigError(f"{me} cannot begin this switch: ask a broker of the new list that has been in the group")
+            remedy = "ask one of the new voters whose data directory is not empty"
+            raise ConfigError(f"{me} cannot begin this switch to new voters: {remedy}")
         if election.leader is not None and known_generation <= self.generation:
             raise ConfigError(f"the master {election.leader} answers: switch without --force, which loses nothing")
         numbers = [int(member[1:]) for member in (*self.roster.members, *self.standbys)]

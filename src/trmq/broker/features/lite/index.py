@@ -283,7 +283,7 @@ class LiteIndex:
         if view is None:
             # It was given up after its entry was cached. The next search passes over it.
             self._cache.clear()
-            raise CorruptRecord(f"the record at log offset {entry.phy} was damaged and given up: try again")
+            raise CorruptRecord(f"an operator has discarded the damaged record at log offset {entry.phy}: read again, which skips it")
         return view
 
     def _is_kept(self, topic: str, entry: Entry) -> bool:

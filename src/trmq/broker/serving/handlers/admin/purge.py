@@ -37,7 +37,7 @@ def purge_topic(round_: Round, conn: Connection, command: Command) -> Answer:
     if (config := broker.topics.get(topic)) is None:
         raise RemoteProtocolError(f"topic[{topic}] not exist", ResponseCode.TOPIC_NOT_EXIST)
     if reserved(broker.topics, topic):
-        raise RemoteProtocolError(f"The topic[{topic}] is conflict with system topic.", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(f"topic {topic} is a system topic, and cannot be purged", ResponseCode.INVALID_PARAMETER)
     if not takes_retention(config) or topic in broker.topics.mappings:
         remark = f"{topic} is a compaction, lite or static topic, which cannot be purged: delete it and create it again"
         raise RemoteProtocolError(remark, ResponseCode.INVALID_PARAMETER)
