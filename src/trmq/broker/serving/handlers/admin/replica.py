@@ -57,10 +57,10 @@ def join(round_: Round, conn: Connection, command: Command) -> Answer:
 
 def charge_rate(round_: Round, conn: Connection, command: Command) -> Answer:
     """Charge a slave's deliveries to the rate of their consumer group, and tell the slave when its next turn is due."""
+    header = command.header(ChargeRate)
     if not _is_of_replicating_slave(round_.replication, conn):
         remark = "this broker accepts a report of delivered messages only from a slave that is replicating its commit log"
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
-    header = command.header(ChargeRate)
     throttle = round_.broker.throttles.with_rate(header.consumer_group, header.rate)
     wait_s = 0.0 if throttle is None or header.messages <= 0 else throttle.slave_took(header.messages)
     return encode_response(command, ResponseCode.SUCCESS, ChargeRateResponse(wait_ms=round(wait_s * 1000)))
