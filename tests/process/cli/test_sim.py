@@ -76,7 +76,7 @@ def test_a_broken_promise_is_shown_shrunk_and_kept(capsys: Captured, tmp_path: P
         assert out.splitlines()[-1] == f"The shortest scenario that still breaks P-ACK-1 is kept: {kept.name}"
         assert kept.name == "p-ack-1-seed-2.txt"
         short = parse(kept.read_text())
-        assert short.comment.startswith("breaks P-ACK-1 at level cores: A SYNC_MASTER")
+        assert short.comment.startswith("breaks P-ACK-1 at level cores: If a SYNC_MASTER")
         assert len(short.steps) <= 2
         assert told(capsys, "--scenario", kept.name, "--level", "cores")[0] == EXIT_VIOLATED
         found = json.loads(told(capsys, *words, "-o", "json")[1])
