@@ -12,6 +12,7 @@ from functools import partial
 
 import trio
 
+from trmq.broker.serving.upkeep.sweep import owner_of
 from trmq.client import Client
 from trmq.client.core.parallel import NO_ANSWER, ask_together
 from trmq.client.internals import Internals
@@ -82,7 +83,7 @@ class Deletions:
 
     async def _topics_of_groups(self) -> list[str]:
         groups = set(self._names)
-        return [topic for topic in await self._admin.topics() if _owner(topic) in groups]
+        return [topic for topic in await self._admin.topics() if owner_of(topic) in groups]
 
     async def _delete_topics(self, topics: Sequence[str]) -> None:
         """Delete the topics on every master, and then on every name server. A name server that is down causes only a warning."""
@@ -114,10 +115,3 @@ async def _despite_silence(topics: Sequence[str], remove: Callable[[str], Awaita
     if errors:
         text = "%d topics from %s on are deleted, but a server that does not respond may keep their routes (%s)"
         logger.warning(text, len(topics), topics[0], errors[0])
-
-
-def _owner(topic: str) -> str | None:
-    """The consumer group whose retries or dead letters this topic has, or None. The retry topic of pops is `%RETRY%GROUP+TOPIC`."""
-    if topic.startswith(DLQ_PREFIX):
-        return topic.removeprefix(DLQ_PREFIX)
-    return topic.removeprefix(RETRY_PREFIX).partition("+")[0] if topic.startswith(RETRY_PREFIX) else None
