@@ -11,12 +11,14 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Protocol
 
+import attrs
 import trio
 
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import Host
 from trmq.runtime.signals import Broadcast, Signal
+from trmq.wire.headers import controller as headers
 
 from .core import Change, Raft, Ready
 from .election import Timeouts
@@ -91,6 +93,7 @@ class Node:
         """The group as it is configured. `peers.group` has the present members."""
         election_s = raft.election.timeouts.election
         self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials, election_s, self._check)
+        self.peers.on_sender = self._locate
         self._nursery = nursery
         self._journal = journal
         self._writes: deque[tuple[float, float]] = deque(maxlen=RECENT_WRITES)  # when each began and ended
@@ -341,9 +344,32 @@ class Node:
             return
         group = self.peers.group
         self._journal.committed = group
+        for removed in self._journal.added_again.keys() - group.addresses.keys():
+            del self._journal.added_again[removed]
         if group.addresses != self._known_to_operator.addresses:
             self._known_to_operator = group
             log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
+
+    def _locate(self, header: headers.RaftMessage) -> None:
+        """Learn from its first message where a member runs whose id was added again, if the configuration has its former address.
+
+        Example: n2's machine was replaced by one with another address, and this node's file was not updated. If n2 names the saved
+        address, this node uses that one. If n2 names the address in the file, the operator has moved it back.
+        """
+        member = header.sender
+        saved = self._journal.added_again.get(member)
+        if saved is None or header.group != self.group.name:
+            return
+        committed = self._journal.committed
+        moved = attrs.evolve(committed, addresses=committed.addresses | {member: saved})
+        senders_entries = header.peers[:LIST_MAX].split(";")
+        if moved.entry(member) in senders_entries:
+            del self._journal.added_again[member]
+            self._journal.committed = moved
+            self.peers.use(self._group_with(self._members), changed=self._members is not None)
+            self._use_members()
+        elif self.group.entry(member) in senders_entries:
+            del self._journal.added_again[member]
 
     def _group_with(self, members: tuple[str, ...] | None) -> Group:
         """Return the group with this list from the log, or for None the group that counts without such a list.

@@ -9,7 +9,6 @@ import trio
 
 from simulated.controller.rig import PORT, controllers, start_controller
 from simulated.failover.group import OK, Group, group, until
-from support.defects import known_defect
 from trmq.config import ControllerConfig
 from trmq.controller.service import Controller
 from trmq.errors import ConfigError, RemoteRefused, StoreMismatch
@@ -336,38 +335,59 @@ async def test_a_node_whose_file_has_the_list_of_an_undone_addition_follows_the_
         assert rig.controllers[old].node.raft.election.members == rig.names
 
 
-@known_defect("an older file's address wins over that of a later change")
-async def test_a_node_with_an_older_file_finds_an_id_that_was_added_again_elsewhere(autojump_clock):
-    async with controllers(1, 3) as rig:
-        leader = await rig.leader()
-        kept, moved = (name for name in rig.names if name != leader)
-        change = rig.controllers[leader].node.change_members
-        await trio.sleep(1)
-        await change(listed(sorted(name[1:] for name in (leader, kept))))
-        rig.crash(moved)
-        peers = listed("012").replace(f"-{moved}:", "-elsewhere:")
-        await start_controller(rig.world, rig.nursery, "elsewhere", controller_peers=peers, controller_self_id=moved)
-        await change(peers)
-        rig.crash(kept)
-        await rig.start(kept)
-        await trio.sleep(5)
-        used = rig.controllers[kept].node.peers.group.peers
-    assert used == peers
+async def add_an_id_again_elsewhere(rig):
+    """Returns the leader, the node whose file is now outdated, the id that was added again, and the new list."""
+    leader = await rig.leader()
+    kept, moved = (name for name in rig.names if name != leader)
+    change = rig.controllers[leader].node.change_members
+    await trio.sleep(1)
+    await change(listed(sorted(name[1:] for name in (leader, kept))))
+    rig.crash(moved)
+    peers = listed("012").replace(f"-{moved}:", "-elsewhere:")
+    await start_controller(rig.world, rig.nursery, "elsewhere", running=rig.controllers, controller_peers=peers, controller_self_id=moved)
+    await change(peers)
+    await trio.sleep(1)
+    return leader, kept, moved, peers
+
+
+@pytest.mark.parametrize("restarts", [1, 3])
+async def test_a_node_with_an_older_file_finds_an_id_that_was_added_again_elsewhere(autojump_clock, caplog, restarts, seed):
+    async with controllers(seed, 3) as rig:
+        leader, kept, moved, peers = await add_an_id_again_elsewhere(rig)
+        rig.world.net.cut(kept, "elsewhere")  # until its last start, the node does not hear where that id runs
+        for _ in range(restarts):
+            rig.crash(kept)
+            await rig.start(kept)
+            await trio.sleep(2)
+        rig.world.net.heal()
+        caplog.clear()
+        rig.crash(leader)  # the majority now needs both other nodes
+        assert await rig.leader() in (kept, moved)
+        assert rig.controllers[kept].node.peers.group.peers == peers
+        assert f"set controllerDLegerPeers={peers}" in caplog.text
+
+
+async def test_a_copy_at_the_former_address_is_ignored_after_all_files_were_edited(autojump_clock, seed):
+    """The old machine of a moved node starts again. Its Raft log is outdated, so its vote must not count."""
+    async with controllers(seed, 3) as rig:
+        _, kept, moved, peers = await add_an_id_again_elsewhere(rig)
+        rig.world.host("elsewhere").crash()
+        for name in rig.names:
+            rig.crash(name)
+        edited = peers.replace("-elsewhere:", "-third:")
+        await start_controller(rig.world, rig.nursery, kept, running=rig.controllers, controller_peers=edited)
+        await start_controller(
+            rig.world, rig.nursery, "elsewhere", running=rig.controllers, controller_peers=peers, controller_self_id=moved
+        )
+        await trio.sleep(20)
+        assert rig.controllers[kept].node.peers.group.peers == edited
+        assert not any(one.node.raft.settled for one in rig.controllers.values())
 
 
 async def test_all_nodes_return_to_the_list_of_their_last_start_after_an_id_was_added_again_elsewhere(autojump_clock, seed):
     """The files of the two other nodes look unedited. Their addresses must still win over the saved ones, or they would miss the node."""
     async with controllers(seed, 3) as rig:
-        leader = await rig.leader()
-        kept, moved = (name for name in rig.names if name != leader)
-        change = rig.controllers[leader].node.change_members
-        await trio.sleep(1)
-        await change(listed(sorted(name[1:] for name in (leader, kept))))
-        rig.crash(moved)
-        peers = listed("012").replace(f"-{moved}:", "-elsewhere:")
-        await start_controller(rig.world, rig.nursery, "elsewhere", controller_peers=peers, controller_self_id=moved)
-        await change(peers)
-        await trio.sleep(1)
+        leader, kept, moved, _ = await add_an_id_again_elsewhere(rig)
         rig.crash(leader)  # the election writes to the other node's log file, which saves the new address
         await trio.sleep(5)
         rig.world.host(moved).disk = rig.world.host("elsewhere").disk.clone().crash("kill")
