@@ -4,7 +4,7 @@ name: trmq
 
 services:
   trmq:
-    image: localhost/trmq:0.4.0
+    image: localhost/trmq:0.5.0
     pull_policy: never
     environment:
       # The address that clients get for the broker. For clients in other containers of this file, write `trmq`.

@@ -3,7 +3,7 @@
 name: trmq-swap
 
 x-rocketmq: &rocketmq
-  image: localhost/trmq:0.4.0
+  image: localhost/trmq:0.5.0
   environment: {NAMESRV_ADDR: "names:9876", JAVA_OPT_EXT: -Xmx256m}
 
 services:

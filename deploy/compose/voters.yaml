@@ -9,7 +9,7 @@
 name: trmq-voters
 
 x-server: &server
-  image: localhost/trmq:0.4.0
+  image: localhost/trmq:0.5.0
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s  # an elected master needs 50 s

@@ -1,4 +1,4 @@
-# In a clone: docker build -f deploy/container/Dockerfile -t localhost/trmq:0.4.0 .
+# In a clone: docker build -f deploy/container/Dockerfile -t localhost/trmq:0.5.0 .
 # Podman and Buildah keep the health check only with `--format docker`.
 
 # Debian builds its Python with PGO. socat forwards ports for ../compose/voters.yaml.

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable
 from functools import cache
 
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 """The build reads it here. It is not read from the installed metadata, because that changes when pip upgrades under a running server."""
 
 
