@@ -122,7 +122,7 @@ async def status(mq: Client, options: Options) -> None:
 async def send(mq: Client, options: Options) -> None:
     """`sendMessage`: send one message, and print its queue, its status and its id."""
     if "qid" in options and "broker" not in options:
-        raise ConfigError("-i needs the name of a broker group: give -b")
+        raise ConfigError("-i (the queue id) needs the name of a broker group: give -b")
     topic = options["topic"]
     layout = "%-32s  %-4s  %-20s    %s"
     queue = MessageQueue(topic, options["broker"], options.number("qid", 0)) if "qid" in options else None

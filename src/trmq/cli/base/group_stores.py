@@ -40,8 +40,8 @@ def refuse_to_hide_groups(config: BrokerConfig, count: int) -> None:
     if last := max((number for number in beyond if _names(log_of(config, number))), default=0):
         remedy = f"set brokerGroups={last}" if config.broker_groups else f"give --groups {last}"
         raise ConfigError(
-            f"{store_of(config)} has messages of {last} broker groups, and consumers would miss the messages of the broker groups that do "
-            f"not run: {remedy}, or move {store_of(config, last)} away if its messages are no longer needed"
+            f"{store_of(config)} has messages of {last} broker groups, but only {count} would run, and consumers would miss the messages "
+            f"of the broker groups that do not run: {remedy}, or move {store_of(config, last)} away if its messages are no longer needed"
         )
 
 

@@ -125,4 +125,4 @@ class ElectionDemo(FailoverDemo):
                 except TrmqError as error:
                     why = str(error)
                 await trio.sleep(5 * AGAIN_S)
-        raise DemoFailed(f"no master had both slaves within {START_MAX_S:g} s: {why}")
+        raise DemoFailed(f"no master had both slaves in sync within {START_MAX_S:g} s: {why}")

@@ -148,7 +148,7 @@ class FailoverDemo:
                     await trio.sleep(AGAIN_S)
             if limit.cancelled_caught:
                 why = (await mq.admin.broker_runtime(self.address(f"{group}-1"))).get("haProblem", "")
-                raise DemoFailed(f"the slave of group {group} did not follow within {START_MAX_S:g} s: {why}")
+                raise DemoFailed(f"the slave of group {group} was not in sync with its master within {START_MAX_S:g} s: {why}")
         for queue in {queue.broker_name: queue for queue in await producer.queues(TOPIC)}.values():
             if await self.send(producer, queue=queue) != OK:
                 raise DemoFailed(f"the first message to group {queue.broker_name} is not on its slave; --keep keeps the logs")

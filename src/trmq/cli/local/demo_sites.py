@@ -120,7 +120,7 @@ class SitesDemo(FailoverDemo):
         for line in done.stdout.decode(errors="replace").splitlines():
             self.say(f"    {line}")
         if done.returncode:
-            raise DemoFailed(f"that command ended with exit code {done.returncode}; --keep keeps the logs")
+            raise DemoFailed(f"`trmq {' '.join(words)}` ended with exit code {done.returncode}; --keep keeps the logs")
 
     async def all_following(self) -> list[SiteState]:
         """Wait until a master and all others are registered, and the logs of both sites have its epoch."""

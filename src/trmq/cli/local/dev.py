@@ -104,7 +104,7 @@ def dev(
         check_installed()
     for option, port in (("--grpc-port", grpc_port), ("--remoting-port", remoting_port)):
         if port is not None and not 0 < port <= 65535:
-            raise ConfigError(f"{option} {port}: give a port from 1 to 65535, which the proxy keeps when it is restarted")
+            raise ConfigError(f"{option} {port}: give a port from 1 to 65535, because the proxy must have the same port after a restart")
     web = checked_console(console, console_port, console_read_only, console_allow_changes, console_allow_deletions)
     here = folder_of(folder or default_folder(mode))
 

@@ -41,7 +41,10 @@ def add_application_cluster(
     rights = _rights(send or (), consume or (), groups)
     with open_folder(folder) as cluster:
         if not cluster.any_machine().authentication_enabled:
-            raise ConfigError("this cluster has no users: give each application the directory `applications`")
+            raise ConfigError(
+                "this cluster has no users (authenticationEnabled is off), so no application was added: give each application the "
+                "directory `applications` from the cluster directory"
+            )
 
         async def work(mq: Client, report: Progress) -> None:
             await add_application(mq, cluster, name, rights)

@@ -89,7 +89,9 @@ def roll_cluster(
         if start_empty:
             cluster.notes.restore = None
         if (restore := cluster.notes.restore) is not None and not restore.has_store:
-            raise ConfigError(f"a restore has not finished its copy: repeat `trmq cluster restore {restore.source}`")
+            raise ConfigError(
+                f"a restore has not finished copying its backup, so the roll cannot begin: repeat `trmq cluster restore {restore.source}`"
+            )
         _roll(cluster, Remote(ssh), options)
     return 0
 

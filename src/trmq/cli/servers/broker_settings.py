@@ -161,7 +161,9 @@ def log_elsewhere(config: BrokerConfig) -> Path | None:
     # The log lies in another broker's store, or it has records although no broker has ever run on this store.
     if _was_opened(log.parent) or (log_files(log) and not _was_opened(store)):
         remedy = f"give each broker its own directory; if the log belongs to this broker, run `ln -s {log} {link}`"
-        raise ConfigError(f"storePathCommitLog={log} seems to be the log of another data directory than {store}: {remedy}")
+        raise ConfigError(
+            f"storePathCommitLog={log} seems to be the log of another data directory than {store}, which this broker uses: {remedy}"
+        )
     return log
 
 
@@ -192,5 +194,8 @@ def with_linked_log(config: BrokerConfig) -> BrokerConfig:
                 link.rmdir()
             link.symlink_to(log, target_is_directory=True)
     except OSError as error:
-        raise ConfigError(f"cannot link {link} to storePathCommitLog={log}: {error.strerror}; create both yourself") from None
+        raise ConfigError(
+            f"cannot link {link} to storePathCommitLog={log}: {error.strerror}; create both yourself, the directory and the symbolic link "
+            "to it"
+        ) from None
     return attrs.evolve(config, store_path_root_dir=str(store), store_path_commit_log=str(link))

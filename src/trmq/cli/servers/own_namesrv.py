@@ -41,7 +41,7 @@ def own_name_server(loaded: Loaded[BrokerConfig], port: int | None) -> int | Non
             )
         return None
     if config.elects:
-        raise ConfigError("clients find an elected master through name servers that all its brokers share: give --namesrv")
+        raise ConfigError("this broker group elects its master, so clients need name servers that all its brokers share: give --namesrv")
     if config.broker_role != "SLAVE":
         return DEFAULT_NAMESRV_PORT if port is None else port
     if port is not None:

@@ -146,7 +146,9 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
         try:
             found = (await trio.to_thread.run_sync(_load, options, abandon_on_cancel=True)).config.client_user
             if found is None or found.access_key != user.access_key:
-                raise ConfigError(f"{options.config} has another accessKey: restart the proxy to change its user")
+                raise ConfigError(
+                    f"{options.config} has another accessKey than the running proxy, or none: restart the proxy to change its user"
+                )
         except ConfigError as error:
             if logged != str(error):
                 logged = str(error)

@@ -88,7 +88,10 @@ def refuse_conflicts(loaded: Loaded[BrokerConfig], options: Namespace, count: in
     others = store_of(config) / GROUPS
     # The operator has put group 1's log outside the store. The further groups would silently write their logs to the store's disk.
     if count > 1 and (log.is_symlink() or log_inside(config) is None) and not others.exists():
-        raise ConfigError(f"{log} is a link, but new groups would keep their logs in {others}: create that directory, or link it to a disk")
+        raise ConfigError(
+            f"{log} is a link, but the additional broker groups would keep their commit logs in {others}, on the disk of the data "
+            "directory: create that directory to accept this, or make it a link to another disk"
+        )
 
 
 def plan_groups(config: BrokerConfig, options: Namespace, count: int, own_namesrv: str | None) -> list[NodePlan]:

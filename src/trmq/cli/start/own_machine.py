@@ -68,7 +68,9 @@ class NameWatch:
                 return
             if answer.token:
                 self._other_ip = answer.ip
-                logger.warning("%s is already running at %s: stopping", self._config.own_host, answer.ip)
+                logger.warning(
+                    "%s is already running at %s, and this process has the same machineName: stopping", self._config.own_host, answer.ip
+                )
                 stop.set()
                 return
 

@@ -109,7 +109,10 @@ async def _set_group(mq: Client, values: Mapping[str, str], members: Sequence[Br
     config = await mq.admin.broker_config(master)
     taken = {key: config[key] for key in values if key in config}
     if not taken:
-        raise ConfigError(f"{', '.join(values)} has no effect in the broker at {master}: `trmq config keys` lists trmq's settings")
+        raise ConfigError(
+            f"{', '.join(values)} has no effect in the broker at {master}, which has no such setting: `trmq config keys` lists trmq's "
+            "settings"
+        )
     for slave in slaves:
         theirs = await mq.admin.broker_config(slave)
         if lacking := {key: value for key, value in taken.items() if theirs.get(key, value) != value}:

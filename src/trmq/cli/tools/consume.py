@@ -201,7 +201,7 @@ def put(message: Any, output: Output) -> None:
     while left:
         taken = sys.stdout.buffer.write(left)
         if not taken:
-            raise BlockingIOError("standard output is full and non-blocking")
+            raise BlockingIOError("cannot print a message, because standard output is full and non-blocking: redirect it to a file")
         left = left[taken:]
     sys.stdout.buffer.flush()
 

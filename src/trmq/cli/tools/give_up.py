@@ -118,12 +118,12 @@ def give_up_store(store: Path, /, *, commit_log: str = COMMIT_LOG, force: Switch
         for loss in plan.losses:
             _show(plan.describe(loss), loss.messages, [str(run) for run in loss.runs[:QUEUES_MAX]], len(loss.runs))
         if not plan.losses:
-            print("the log has no damaged record to give up")
+            print("the log has no damaged record to give up, so nothing was discarded")
             return 0
         if not yes and not confirmed(QUESTION):
             return EXIT_FAILED
         for path in trio.run(plan.carry_out, now_ms()):
-            print(f"given up: {path} in the data directory keeps the damaged bytes")
+            print(f"given up: the damaged records are discarded, and {path} in the data directory keeps the damaged bytes")
     return 0
 
 

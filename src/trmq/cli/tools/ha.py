@@ -139,7 +139,9 @@ async def transfer(mq: Client, address: str, broker: str | None = None) -> int:
     config = await mq.admin.broker_config(slave)
     group = config.get("brokerName", "")
     if broker not in (None, group):
-        raise ConfigError(f"the broker at {slave} belongs to {group}, not to {broker}: name only its machine, or leave -b out")
+        raise ConfigError(
+            f"the broker at {slave} belongs to {group}, not to {broker}: give the machine's name without a port, or leave -b out"
+        )
     masters = [info.address for info in await members_of(mq, group) if info.broker_id == 0]
     if not masters:
         raise ConfigError(f"no master of {group} is registered, so leadership cannot be transferred: `trmq ha status` says why")

@@ -49,7 +49,7 @@ async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
     if name not in known:
         raise ConfigError(f"no name server knows a broker group {name}")
     if known[name].broker_addrs:
-        raise ConfigError(f"brokers of {name} are running: stop them first")
+        raise ConfigError(f"brokers of {name} are running, so the broker group cannot be retired: stop them first")
     if not force and (known[name].has_sites or roster.hidden(name)):
         raise ConfigError(
             f"{name} has standbys, or brokers that a forced switch has replaced, and these could serve an outdated log: use `trmq ha "

@@ -51,7 +51,7 @@ async def change_voters(mq: Client, broker: str, peers: str | None) -> None:
         await mq.admin.elections.change_voters(master, listed)
     print(names.reworded(f"the voters of {broker} are now {', '.join(member for member, _ in peer_entries(listed))}"))
     if names.are_machines:
-        print("each machine's file must list these machines too; no restart is needed")
+        print("each machine's configuration file must list these machines too; no restart is needed")
     elif config.get("standbyPeers"):
         print(
             "in the files, each site stays in its own setting (dLegerPeers or standbyPeers): only add a new broker to it, or remove a "
@@ -67,7 +67,10 @@ def _as_peers(text: str, names: MachineNames) -> str:
         return text
     members = voter_ids(text, names)
     if unknown := [member for member in members if member not in names.peers]:
-        raise ConfigError(f"the address of {unknown[0]} is unknown: start it, or give the list as in n0-host:port;n1-host:port")
+        raise ConfigError(
+            f"the address of {unknown[0]} is unknown: start that broker, or give the voters with their addresses, as in "
+            "n0-host:port;n1-host:port"
+        )
     return ";".join(f"{member}-{names.peers[member]}" for member in members)
 
 

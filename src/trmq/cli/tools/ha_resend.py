@@ -79,7 +79,10 @@ def _show(group: str, report: resend.Report, *, dry_run: bool) -> int:
     else:
         print(f"{group}: no registered broker has lost messages")
     for reason, count in report.refused.items():
-        fail(f"{group}: {count} message(s) cannot be sent, because {reason}; then repeat this, or use --give-up")
+        fail(
+            f"{group}: {count} message(s) cannot be sent, because {reason}; then repeat this command, or use --give-up to leave the "
+            "messages unsent"
+        )
     for problem in report.problems:
         fail(f"{group}: {problem}")
     return 0 if report.is_complete else EXIT_FAILED

@@ -117,7 +117,10 @@ async def switch_confirmed(mq: Client, shown: Mapping[str, SwitchPlan]) -> int:
         before = shown[name]
         plan = await steps.plan(await steps.survey_again(before.survey, before.voters), before.voters, force=True)
         if plan.forcing and (before.forcing is None or plan.forcing.loses_more_than(before.forcing)):
-            raise ConfigError("the broker group has changed, and the switch may lose more messages than was shown: repeat the command")
+            raise ConfigError(
+                "the broker group has changed since the preview, and the forced switch may lose more messages than was shown, so it was "
+                "not started: repeat the command to see a new preview"
+            )
         return plan
 
     plans, failures = await ask_each(shown, plan_again)

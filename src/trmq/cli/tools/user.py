@@ -200,7 +200,9 @@ def convert_user(files: list[Path], /, *, passwords: Path) -> int:
     for note in done.notes:
         print(escape_controls(f"trmq: {note}"), file=sys.stderr)
     if not done.users:
-        raise ConfigError("there is no account that can become a user: also give the files of conf/acl, or use `trmq user create`")
+        raise ConfigError(
+            "there is no account that can become a user in these files: also give the files in Apache's conf/acl, or use `trmq user create`"
+        )
     _write_passwords(passwords, done.passwords)
     print(encode_users(done.users))
     return 0

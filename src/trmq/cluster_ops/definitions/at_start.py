@@ -136,7 +136,12 @@ class StartFile:
                 for step in plan.steps:
                     await step.run()
                     if step.replaces_limit:
-                        logger.warning("%s has replaced a rate limit; to keep a limit, put the limit into that file: %s", name, step.text)
+                        logger.warning(
+                            "%s has replaced a rate limit that was set on the broker; to keep a limit at each start, write it into that "
+                            "definitions file: %s",
+                            name,
+                            step.text,
+                        )
             except TrmqError as error:
                 return error
             logger.info("the definitions of %s are applied, with %d changes", name, len(plan.steps))

@@ -113,5 +113,5 @@ async def _despite_silence(topics: Sequence[str], remove: Callable[[str], Awaita
 
     await ask_together(topics, remove_one)
     if errors:
-        text = "%d topics from %s on are deleted, but a server that does not respond may keep their routes (%s)"
+        text = "%d topics (the first is %s) are deleted, but a server that does not respond may keep their routes (%s)"
         logger.warning(text, len(topics), topics[0], errors[0])

@@ -62,7 +62,9 @@ def read_definitions(path: Path, *, whole_cluster: bool = False) -> Definitions:
         translate(document)
     if has_sums and not whole_cluster:
         remedy = "give it to `trmq cluster apply` without --broker, or export one broker with `mqadmin exportMetadata -b ADDRESS -t` and -g"
-        raise ConfigError(f"{document.name} counts the queues of all broker groups together: {remedy}")
+        raise ConfigError(
+            f"{document.name} counts the queues of all broker groups together, so it cannot be applied to one broker group: {remedy}"
+        )
     present = document.members((), (TOPIC.section, GROUP.section, "users"))
     sections = {
         kind.section: {name: _definition(document, kind, name) for name in document.read((kind.section,), dict[str, Any])}
@@ -87,7 +89,10 @@ def _definition(document: Document, kind: Kind, name: str) -> Definition:
     found = Definition(settings, only_on, {broker: _settings(document, kind, (*place, PER_BROKER, broker)) for broker in brokers})
     for broker in brokers:
         if not found.belongs_on(broker):
-            raise document.error((*place, PER_BROKER, broker), f"{kind.word} {name}: {broker[:128]!r} is not in {ONLY_ON}: add it there")
+            raise document.error(
+                (*place, PER_BROKER, broker),
+                f"{kind.word} {name}: {broker[:128]!r} is not in {ONLY_ON}, but has settings in {PER_BROKER}: add it to {ONLY_ON}",
+            )
     for one in (settings, *(settings | own for own in found.per_broker.values())):
         if one.get("retry_delays") is not None and one.get("retry_policy") is not None:
             raise document.error(place, f"group {name} has both retry_delays and retry_policy: remove one")

@@ -98,7 +98,7 @@ class AclFile:
         try:
             yaml.SafeLoader("").flatten_mapping(node)
         except (yaml.YAMLError, RecursionError):
-            raise ConfigError(f"{self._place(node)} has a << that names no keys: write the keys out") from None
+            raise ConfigError(f"{self._place(node)} has a << (a YAML merge key) that cannot be resolved: write the keys out") from None
         for key, _ in node.value:
             if key.value not in keys:
                 raise ConfigError(f"{self._place(key)} has an unknown key: {remedy}")

@@ -128,7 +128,7 @@ class Plan:
         if isinstance(wanted, TopicConfig) and isinstance(present, TopicConfig):
             for key, default in attributes.FIXED.items():
                 if (fixed := present.attributes.get(key, default)) != wanted.attributes.get(key, default):
-                    remedy = "give it that attribute, or use another topic"
+                    remedy = "write that value into the topic's attributes in the file, or use another topic"
                     raise document.error((*place, "attributes", key), f"{subject} has {key}={fixed}, which cannot change: {remedy}")
             text += await self._removed_queues(master, present, wanted) + await self._stricter_retention(master, present, wanted)
         if isinstance(wanted, TopicConfig):
@@ -171,7 +171,7 @@ class Plan:
             return ""
         messages = f"{count_of(count, 'message')} {age_text(age)}"
         problem = f"has {messages} on {master.name}, which the file's retention discards permanently"
-        self._hides(name, problem, f"give it its present {RESERVE_TIME} and {UNTIL_READ}")
+        self._hides(name, problem, f"write the topic's present {RESERVE_TIME} and {UNTIL_READ} into the file")
         return f"; this discards {messages} permanently"
 
     def _unread_queues(self, master: Master, present: TopicConfig, wanted: TopicConfig) -> str:
@@ -267,7 +267,7 @@ def checked_config(file: Definitions, kind: Kind, name: str, broker: str, presen
     if isinstance(wanted, SubscriptionGroupConfig) and _change(kind, present, wanted):
         stored = [wanted.group_retry_policy, wanted.subscription_data_set or [], attribute_changes(before, wanted.attributes)]
         if len(encode_body(stored)) > REPEATED_BYTES_MAX:
-            text = f"{subject}: its retry delays and attributes may have {REPEATED_BYTES_MAX:,} bytes together: give fewer"
+            text = f"{subject}: its retry delays and attributes may have {REPEATED_BYTES_MAX:,} bytes together, but are larger: give fewer"
             raise file.document.error((kind.section, name), text)
     return wanted
 

@@ -92,4 +92,8 @@ class TopicWrites:
                 self._note_written([one for one in self._unwritten if table.get(one.wanted.topic_name) == definition(one.wanted)])
             await self._introduce_groups()
             return
-        logger.warning("%s: these topics may be changed, and their metrics may lack the lag of stopped groups until those run", subject)
+        logger.warning(
+            "%s: these topics may be changed although the command did not finish; the lag metrics of new topics may lack the stopped "
+            "consumer groups until these groups run again",
+            subject,
+        )

@@ -105,13 +105,16 @@ def _models(groups: Groups, name: str, like: str | None) -> list[BrokerGroup]:
     That is the group `like`, if given. Otherwise they are the other groups of the cluster, and of those preferably the ones in use.
     """
     if like == name:
-        raise ConfigError(f"--like must name another group than {name}")
+        raise ConfigError(f"--like must name another group than {name}: give the existing broker group whose topics {name} should get")
     if like is not None:
         return [groups[like]]
     cluster = groups[name].cluster
     others = [one for one in groups.values() if one.name != name and one.cluster == cluster]
     if not others:
-        raise ConfigError(f"{name} is the only group of the cluster {cluster}: check its brokerClusterName, or name another with --like")
+        raise ConfigError(
+            f"{name} is the only group of the cluster {cluster}, so there is no broker group to copy topics from: check its "
+            "brokerClusterName, or name another broker group with --like"
+        )
     in_use = [one for one in others if one.users_topics and not one.awaits_users]  # another new group is no model
     return [one for one in in_use if one.is_open] or in_use or others
 

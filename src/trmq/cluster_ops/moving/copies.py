@@ -89,7 +89,11 @@ async def has_copy(move: Move, original: StoredMessage, origin: str, counts: Cal
         return origin in (moved_from, place_of(broker_name, message)) or (is_timer and moved_from.endswith(way_mark(origin)))
 
     if move.absent:
-        raise ConnectionLost(f"{without_master(move.absent)}, and may have copies from {move.source.name} already", definite=True)
+        raise ConnectionLost(
+            f"{without_master(move.absent)}, and may have copies from {move.source.name} already, so the drain cannot copy more messages "
+            "without the risk of duplicates",
+            definite=True,
+        )
     await move.lease.hold()
     topic = original.properties.get(names.REAL_TOPIC) if is_timer else original.topic
     # A drained group keeps the dead letters that it has passed on, maybe to the source, and is stopped with them.
@@ -134,7 +138,11 @@ async def _settle(target: BrokerGroup) -> None:
     await send(target, MessageQueue(names.BENCHMARK_TOPIC, target.name, 0), b"0", {names.UNIQ_KEY: key}, {})
     while target.has_key_index and not await target.has_record(names.BENCHMARK_TOPIC, key, lambda record: True):
         if trio.current_time() > until:
-            raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the key index of {target.name} is behind its log")
+            raise RemoteRefused(
+                ResponseCode.SYSTEM_BUSY,
+                f"the key index of {target.name} is behind its log, so the drain cannot check yet which messages it has copied to that "
+                "broker group",
+            )
         await trio.sleep(CATCH_UP_STEP_S)
     target.is_settled = True
 

@@ -74,7 +74,8 @@ async def drain_groups(session: MoveContext, drained: Sequence[str], options: Dr
     for broker in (groups[name] for name in drained):
         if broker.is_earlier_trmq:
             raise ConfigError(
-                f"nothing was changed: {broker.name} runs an earlier release of trmq, whose drain would fail sends; upgrade it"
+                f"nothing was changed: {broker.name} runs an earlier release of trmq, which would make sends fail while it is drained; "
+                "upgrade it"
             )
         if not options.force:
             await _check_countable(broker)

@@ -88,16 +88,17 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
     """
     if others := {broker.name for broker in takers if not broker.separates_routes}:
         raise ConfigError(
-            f"nothing was changed: only trmq's present release can pause sends, and {listed(others)} would receive some sends of "
-            f"{listed(topics)}; add trmq's groups with --ordered later, then drain all others in one command with --ordered pause"
+            f"nothing was changed: only trmq's present release can pause sends, but {listed(others)} runs Apache RocketMQ or an earlier "
+            f"trmq, and would receive some sends of {listed(topics)}; add trmq's broker groups with --ordered later, then drain all other "
+            "broker groups in one command with --ordered pause"
         )
     for broker in groups.values():
         for topic, readers in sorted((await readers_of([broker])).items()):
             for group in sorted(readers) if topic in topics and broker.takes(topic) and broker.is_open else ():
                 if state := await _why_it_reads_nothing(broker, group, topic):
                     raise ConfigError(
-                        f"nothing was changed: the pause of {topic} would last until the {state} group {group} has read it; "
-                        "let that group run, or delete it"
+                        f"nothing was changed: sends to {topic} would be paused until the {state} group {group} has consumed the topic's "
+                        "backlog; let that consumer group run, or delete it"
                     )
 
 
@@ -117,7 +118,10 @@ async def check_send_backs(broker: BrokerGroup) -> None:
         remedy = "start or delete these groups first"
     else:
         return
-    raise ConfigError(f"nothing was changed: during a pause, Apache's {broker.name} refuses failed messages, and {cause}; {remedy}")
+    raise ConfigError(
+        f"nothing was changed: while sends are paused, Apache's {broker.name} refuses the failed messages that consumers send back for a "
+        f"retry, and {cause}; {remedy}"
+    )
 
 
 def _go_groups(consumers: Mapping[str, Connections]) -> list[str]:
@@ -218,9 +222,9 @@ async def end_pause(
     session.report.say(f"sends to {listed(topics)} are resumed")
     if watch.seen:
         raise ConfigError(
-            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause, and have dropped the messages that "
-            f"failed in their first seconds at {listed(of_apache)}; if their logs show such messages, reset their offsets, then repeat "
-            "this command"
+            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause of sends, and have dropped the messages "
+            f"that failed in their first seconds at {listed(of_apache)}; if their logs show such messages, reset their offsets, then "
+            "repeat this command"
         )
 
 

@@ -110,9 +110,9 @@ async def check_stale_offsets(broker: BrokerGroup, topics: Collection[str]) -> N
     """Raises `ConfigError` for a lag that no running consumer would lessen. Only the operator knows whether it is a backlog."""
     if groups := {lag.group for lag in await lags_of(broker, await broker.spans(topics)) if lag.may_be_stale}:
         raise ConfigError(
-            f"nothing was changed: the consumer groups {listed(groups)} broadcast, but have a backlog of consumers in clustering mode in "
-            f"{broker.name}; start these consumers, or if there are none any more, drain with --force or broadcast under new names and "
-            "delete these groups"
+            f"nothing was changed: the consumer groups {listed(groups)} broadcast, but also have a backlog from clustering mode in "
+            f"{broker.name}; start their consumers in clustering mode; if there are none any more, drain with --force, or broadcast under "
+            "new group names and delete these groups"
         )
 
 

@@ -77,7 +77,10 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_i
         stricter = [model.name for model in models if "true" in (model.config.get(key), model.config.get("aclEnable"))]
         if stricter and "true" not in (new.config.get(key), new.config.get("aclEnable")):
             switch = key if key in new.config else "aclEnable"  # Apache's releases before ACL 2.0
-            raise ConfigError(f"nothing was changed: {new.name} would allow what {stricter[0]} forbids; start it with {switch}=true")
+            raise ConfigError(
+                f"nothing was changed: {new.name} would allow what {stricter[0]} forbids, because its access control is off; start it with "
+                f"{switch}=true"
+            )
     guarded = [model for model in models if model.config.get(AUTHENTICATION) == "true"]
     if new.config.get(AUTHENTICATION) != "true" or not guarded:
         return {}
@@ -86,7 +89,9 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_i
     present, *wanted = [await _accounts(one, has_rates=has_rates, has_policies=has_policies) for one in (new, *guarded)]
     # A group that was stopped for a while has missed `trmq user delete`. Apache's broker does not tell which users its file makes.
     if new.separates_routes and (extra := set(present).difference(await configured_users(await _access(new)), *wanted)):
-        raise ConfigError(f"nothing was changed: only {new.name} has the users {listed(extra)}; delete them, or create them in all groups")
+        raise ConfigError(
+            f"nothing was changed: only {new.name} has the users {listed(extra)}; delete them, or create them in all broker groups"
+        )
     # Where the others disagree, a change may be unfinished, and a copy could spread a right that was revoked.
     agreed = [name for name, facts in wanted[0].items() if name not in present and all(one.get(name) == facts for one in wanted)]
     copies = await _sealed(guarded, agreed) if agreed and TAKES_SEALED_USERS in new.config and not was_in_use else {}

@@ -179,7 +179,11 @@ class PendingTimers:
         await _recall(source, topic, barrier)
         while barrier not in self._recalled_below:
             if trio.current_time() > until:
-                raise RemoteRefused(ResponseCode.SYSTEM_BUSY, f"the queue of scheduled messages of {source.name} is behind its log")
+                raise RemoteRefused(
+                    ResponseCode.SYSTEM_BUSY,
+                    f"the queue of scheduled messages of {source.name} is behind its log, so the drain cannot tell yet which scheduled "
+                    "messages were recalled",
+                )
             await trio.sleep(CATCH_UP_STEP_S)
             await self.scan(source, await source.span(TIMER_TOPIC, 0), lambda left: None)
         if not self._has_told_of_kills:
@@ -282,7 +286,9 @@ async def _record_of(source: BrokerGroup, timer: Timer) -> StoredMessage:
     if not page or page[0].queue_offset != timer.offset:
         # Since the scan, the broker has deleted the file. It may have rolled the timer, and a recall would cancel that copy too.
         raise RemoteRefused(
-            ResponseCode.PULL_OFFSET_MOVED, f"{source.name} has deleted the old record of a scheduled message of {timer.topic}"
+            ResponseCode.PULL_OFFSET_MOVED,
+            f"{source.name} has deleted the old record of a scheduled message of {timer.topic} since the drain listed it, so the drain "
+            "must list the scheduled messages again",
         )
     return page[0]
 

@@ -38,13 +38,19 @@ def add_machines(folder: ClusterFolder, hosts: Sequence[str], *, is_standby: boo
     """
     present = folder.any_machine()
     for host in set(hosts).intersection(present.machine_hosts if is_standby else present.standby_hosts):
-        raise ConfigError(f"{host} is in the other site: remove it there, and run `trmq cluster roll`, before you add it to this one")
+        raise ConfigError(
+            f"{host} is in the other site, and cannot be both a voter and a standby: run `trmq cluster remove-machine {host}` and `trmq "
+            "cluster roll` before you add it again"
+        )
     new = [host for host in hosts if host not in present.all_hosts]
     check_hosts([*present.all_hosts, *new])
     ids = dict(present.voter_id_of)
     for host in new:
         if (folder.top / folder_name(host) / CONF).exists():
-            raise ConfigError(f"{folder.top / folder_name(host)} belongs to an application: give the machine's full name, or its address")
+            raise ConfigError(
+                f"{folder.top / folder_name(host)} belongs to an application, so it cannot be the directory of the machine {host}: give "
+                "the machine's full name, or its address"
+            )
         # A machine that no roll has stopped yet still runs with its id.
         ids[host] = folder.notes.removed.pop(host, "") or _free_id([*ids.values(), *folder.notes.removed.values()])
     voters = [*present.machine_hosts, *(() if is_standby else new)]

@@ -91,4 +91,6 @@ def _files_after(folder: ClusterFolder, steps: list[Step]) -> Files:
 def _refuse_other_change(value: str, key: str) -> None:
     """Raise `ConfigError` if an operator has begun a change by hand. Some machines may still need the value of this second key."""
     if value:
-        raise ConfigError(f"the machines' files have {key}, so a change is under way: finish that change, and remove that setting")
+        raise ConfigError(
+            f"the machines' files have {key}, so a change of a password or secret is under way: finish that change, and remove that setting"
+        )

@@ -51,7 +51,7 @@ async def _movable(mq: Client, topic: str) -> TopicRoute:
     if route.leaders:
         raise ConfigError(f"{topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
     if not route.subscribe:
-        raise ConfigError(f"topic {topic} has no readable queue: allow reading first")
+        raise ConfigError(f"topic {topic} has no readable queue, so its offsets cannot be reset: first give the topic the read permission")
     return route
 
 
@@ -64,7 +64,10 @@ async def preview_moves(mq: Client, group: str, topic: str, targets: Mapping[Mes
     Raises `ConfigError` for a group that broadcasts, an unknown queue, or a target outside its queue.
     """
     if any(answer.get("messageModel") == "BROADCASTING" for answer in await Internals(mq.admin).connections(group)):
-        raise ConfigError(f"the consumers of group {group} broadcast, so each keeps its own offsets: let them seek")
+        raise ConfigError(
+            f"the consumers of group {group} broadcast, so each keeps its own offsets, which cannot be reset here: let them seek in the "
+            "application"
+        )
     stats = {one.queue: one for one in await readable_queues(mq, topic)}
     progress = await mq.admin.progress(group, topic)
     offsets = {one.queue: one.consumer_offset for one in progress}

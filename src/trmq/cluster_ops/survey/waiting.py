@@ -57,7 +57,7 @@ def gaps_of(told: Told[Any]) -> list[str]:
 async def _listed(mq: Client, topic: str, kind: Kind, limit: int) -> dict[str, Any]:
     """Ask each broker group for its first `limit` timers or transactions, and merge them by their time."""
     if not 0 <= limit <= ROWS_MAX:
-        raise ConfigError(f"{limit} {NAMES[kind]} cannot be listed: ask for 0 to {ROWS_MAX}")
+        raise ConfigError(f"{limit} {NAMES[kind]} cannot be listed: give a limit from 0 to {ROWS_MAX}")
     told = await mq.admin.inquiries.waiting(topic, kind, limit)
     for error in told.failures.values():
         if isinstance(error, RemoteRefused) and is_denied(error.code, error.remark):

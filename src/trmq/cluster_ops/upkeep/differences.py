@@ -43,7 +43,10 @@ def refuse_other_folder(host: str, present: str, wanted: str, *, is_running: boo
         )
     # A stopped machine may have got the wrong folder by hand. The right one mends that.
     if is_running and (other := plain_host(old.get("machineName", ""))) != host:
-        raise ConfigError(f"the name {host} resolves to a machine that runs as {other or 'something else'}: correct the name, or --ssh")
+        raise ConfigError(
+            f"the name {host} resolves to a machine that runs as {other or 'something else'} (its machineName): correct the name in DNS, "
+            "or the command in --ssh"
+        )
     if key := next((key for key in changed_keys(present, wanted) if key in STORE_KEYS), None):
         raise ConfigError(
             f"{host} has {key}={old.get(key, '')}, and would start without its messages if that changed: write that value into its {CONF} "

@@ -46,7 +46,7 @@ async def restore_store(folder: ClusterFolder, remote: Remote, report: Reporter,
             raise ConfigError(f"{one} runs, and a restore needs stopped, empty machines: run `systemctl stop trmq` there")
         # A store would vote with its own log, which may be the last copy of newer messages.
         if state.has_store and not (earlier and one == host):
-            raise ConfigError(f"{stores[one][0]} on {one} is not empty: move it away")
+            raise ConfigError(f"{stores[one][0]} on {one} is not empty: move it away, because a restore needs empty data directories")
     token = earlier.token if earlier else os.urandom(8).hex()
     folder.notes.restore = restore = Restore(source, manifest.began_ms, token)
     if secret is not None:
@@ -76,7 +76,10 @@ def _parse_source(folder: ClusterFolder, source: str) -> tuple[str, str]:
 def _check_groups(folder: ClusterFolder, manifest: Manifest) -> None:
     count = max([1, *(int(path.split("/")[1]) for path in manifest.files if path.startswith(f"{GROUPS}/"))])
     if count > folder.any_machine().broker_groups:
-        raise ConfigError(f"the backup has {count} broker groups: run `trmq cluster configure brokerGroups={count}`, and repeat this")
+        raise ConfigError(
+            f"the backup has {count} broker groups, but the cluster directory has fewer: run `trmq cluster configure "
+            f"brokerGroups={count}`, and repeat this"
+        )
 
 
 def _former_secret(folder: ClusterFolder, manifest: Manifest, further: Sequence[Credentials]) -> Credentials | None:

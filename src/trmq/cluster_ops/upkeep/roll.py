@@ -138,7 +138,8 @@ class Roll:
                 wanted_voters(self._config, view)
         elif restarts and self._options.waits and (still_running := [host for host in notes.removed if _answers(host, views)]):
             raise ConfigError(
-                f"{still_running[0]} was removed, and must stop before others restart: run `trmq cluster roll` without machine names"
+                f"{still_running[0]} was removed from the cluster, and must stop before other machines restart: run `trmq cluster roll` "
+                "without machine names"
             )
         # All machines were lost, or the only ones with the messages were removed. An empty cluster would look healthy.
         may_start_empty = self._options.may_start_empty or (notes.is_new and not notes.removed)
@@ -192,7 +193,10 @@ class Roll:
         """Stop one removed machine, unless its name leads to another machine by now."""
         state = await self._remote.inspect(host)
         if state.file and not is_file_of(host, state.text, self._text(self._hosts[0])):
-            raise MachineFailed(f"{host} was not stopped, because that name resolves to a machine with another configuration file")
+            raise MachineFailed(
+                f"the removed machine {host} was not stopped, because that name now leads to a machine whose configuration file has "
+                "another machineName or another cluster's secret: check the name in DNS, and the command in --ssh"
+            )
         self._report.say(f"{host}: stopping permanently")
         await self._remote.retire(host)
         self._report.say(f"{host}: stopped. Its data directory still has the messages, so erase {HOME} there.")
