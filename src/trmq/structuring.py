@@ -367,7 +367,9 @@ class _Classes:
         try:
             choose = _by_literal(classes) or create_default_dis_func(converter, *classes, use_literals=False, overrides={})
         except TypeError:
-            raise TypeError(f"nothing tells {names} apart: give each class a field like `kind: Literal['paid'] = 'paid'`") from None
+            raise TypeError(
+                f"nothing tells {names} apart in a message body: give each class a field like `kind: Literal['paid'] = 'paid'`"
+            ) from None
 
         def read(value: Any, _: Any) -> Any:
             try:
@@ -444,7 +446,9 @@ def _check_collections(members: Sequence[Any]) -> None:
     one_class = [each for each in members if _is_class(each)][:1]
     for alike in (list(filter(_is_list, members)), [*one_class, *filter(_is_dict, members)]):
         if len(alike) > 1 and any(map(_holds_class, alike)):
-            raise TypeError(f"nothing tells {' and '.join(map(name_of, alike))} apart: use a union of classes, as in `list[A | B]`")
+            raise TypeError(
+                f"nothing tells {' and '.join(map(name_of, alike))} apart in a message body: use a union of classes, as in `list[A | B]`"
+            )
 
 
 def _by_literal(classes: Sequence[Any]) -> Callable[[Any], Any] | None:

@@ -490,7 +490,9 @@ class Client:
         if from_where not in STARTS:
             raise ConfigError(f"from_where={from_where!r}: give 'first' or 'last'; admin.reset_offset moves a group to a time")
         if orderly and batch > 1:
-            raise ConfigError("an orderly loop takes one message at a time: leave out batch, or call receive for several")
+            raise ConfigError(
+                "with orderly=True, a loop over the consumer takes one message at a time: leave out batch, or call receive() for several"
+            )
         options = PopOptions(
             group=group,
             subscriptions=subscriptions_of(topic, filter, self._instance.host.wall_ms()),

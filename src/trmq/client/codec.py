@@ -41,7 +41,9 @@ def _other(value: object) -> float:
     """The encoders' hook for types that they do not know. It accepts only subclasses of float, such as `_Written`."""
     if isinstance(value, float):
         return float(value)
-    raise TypeError(f"a {type(value).__name__} cannot be encoded: register hooks for it on a converter")
+    raise TypeError(
+        f"a {type(value).__name__} cannot be encoded: register hooks for it on a trmq.make_converter(), and pass that as converter="
+    )
 
 
 FORMATS: dict[str, tuple[Callable[[Any], bytes], Callable[[bytes], Any]]] = {

@@ -100,7 +100,9 @@ async def applied_rule(admin: Admin, topic: str, wanted: Mapping[str, str], addr
     """The rule that the masters have after a change. Raises `ConfigError` if one has ignored it, as Apache's do before version 5."""
     found = await attributes_at(admin, topic, addresses)
     if lacking := [address for address, known in found.items() if not wanted.items() <= known.items()]:
-        raise ConfigError(f"{', '.join(lacking)} ignored the retention of topic {topic}: only trmq's brokers have one for each topic")
+        raise ConfigError(
+            f"{', '.join(lacking)} ignored the retention of topic {topic}: only trmq's brokers support a retention for each topic"
+        )
     return RetentionRule.of(next(iter(found.values())))
 
 

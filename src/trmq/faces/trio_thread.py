@@ -239,7 +239,10 @@ class TrioThread:
         `meanwhile()` is called in this thread before the wait.
         """
         if self._is_here():
-            raise ConfigError("a selector or decoder runs in the client's own thread: it must not wait for the client")
+            raise ConfigError(
+                "a selector or decoder runs in the client's own thread: it must not wait for the client, "
+                "so remove its calls of the client's methods"
+            )
         gate = Gate()
         call = Call(begin, gate.open)
         try:
@@ -437,7 +440,7 @@ async def _start_when_possible(work: Callable[[], object], then: Callable[[], ob
             return start_thread(work, then)
         except RuntimeError as error:
             if not tries:
-                logger.warning("a handler waits for a thread: %s", error)
+                logger.warning("a handler waits for a thread, because the process cannot start one now; the client keeps trying: %s", error)
         await trio.sleep(THREAD_WAIT_S)
     return None
 

@@ -171,7 +171,9 @@ class Cluster:
         """Make a slave the master of its group, as `trmq ha promote` does. For the manual mode, after the master was killed."""
         node = self._node(name)
         if self._shape.mode != "manual":
-            raise ConfigError("an election chooses the master in this mode: kill the master, and wait with `master()`")
+            raise ConfigError(
+                "promote() needs mode='manual', and an election chooses the master in this mode: kill the master, and wait with `master()`"
+            )
         if not isinstance(node.server, Broker):
             raise ConfigError(f"{name} is not a running broker: name one of {', '.join(self.brokers)}, and restart it if it is down")
         await node.server.change_role(self._shape.role.upper())

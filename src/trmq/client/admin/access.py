@@ -283,7 +283,7 @@ class Access:
             done, failures = await ask_each([name for name in groups if MASTER in groups[name]], change)
             for error in failures.values():
                 if done:
-                    self._warn(f"the change is in force only at {', '.join(done)}: repeat it")
+                    self._warn(f"the change is in force only at {', '.join(done)}: repeat it for the other broker groups")
                 raise error
             _require_masters(groups, f"the change is in force only at {', '.join(done)}, so repeat it later; " if done else "")
         else:

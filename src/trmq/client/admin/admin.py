@@ -306,8 +306,10 @@ class Admin:
                 f"topic {topic} has {before} queues on a broker; with {read_queues or queues} queues, consumers would not see {messages:,}"
             )
             if read_queues:
-                raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to do it")
-            logger.warning("%s of its messages: the other queues get no new ones, and stay readable until you give shrink=True", problem)
+                raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to hide these messages")
+            logger.warning(
+                "%s of its messages, so the surplus queues get no new messages, and stay readable until you give shrink=True", problem
+            )
             read_queues = before
         has_settings = bool(attributes) or any(one is not None for one in (read_queues, perm, order))
         keeps_queues = queues in (None, before) or not (before or shrink)
@@ -953,7 +955,9 @@ def _need_of_group(settings: Mapping[str, Any], retry_delays: Sequence[float] | 
 def _ordinary(route: TopicRoute) -> TopicRoute:
     """Return the route, or raise `ConfigError` if it is that of a static topic."""
     if route.leaders:
-        raise ConfigError(f"{route.topic} is a static topic, and brokers reset only physical queues: let the group's consumers seek")
+        raise ConfigError(
+            f"{route.topic} is a static topic, and brokers reset only physical queues: call seek() in the group's consumers instead"
+        )
     return route
 
 

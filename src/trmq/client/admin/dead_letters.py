@@ -50,7 +50,10 @@ LETTERS_AT_ONCE = 24
 """The resends in flight in each part. All together must stay below a broker's `requestsInFlightMax`, which is 64 by default."""
 PLANNED_MAX = 8 * LOCKED_MAX
 """The dead letters that are checked together for whether they may be resent in any order."""
-NOT_INDEXED = "an earlier resend is unknown: the broker has no key index (messageIndexEnable), and refuses to read a topic that may have it"
+NOT_INDEXED = (
+    "cannot check whether it was resent before: the broker has no key index (messageIndexEnable), "
+    "and refuses to read a topic that may contain the earlier copy"
+)
 UNREADABLE = ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER
 """The codes with which a broker refuses to read a queue.
 
@@ -463,7 +466,12 @@ class DeadLetters:
             except TrmqError as error:
                 return Resent(Outcome.UNKNOWN, topic, f"the copy is stored, but could not be read: {error}")
             if stored.queue.topic.startswith(DLQ_PREFIX):
-                return Resent(Outcome.FAILED, topic, "the copy is a dead letter too, because the group holds queue locks")
+                return Resent(
+                    Outcome.FAILED,
+                    topic,
+                    "the copy is a dead letter too, because the group holds queue locks (it consumes in order): stop its consumers, "
+                    "or resend to the original topic",
+                )
         return Resent(Outcome.RESENT, topic)
 
 
@@ -514,7 +522,7 @@ def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *,
         properties[FOR_POPS] = "true"
     encoded = encode_properties(properties)
     if len(encoded) > names.PROPERTIES_BYTES_MAX - BROKER_ADDS:
-        raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer")
+        raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer properties")
     key = letter.lite_topic or letter.sharding_key
     lite = bool(letter.lite_topic)
     return Message(

@@ -98,7 +98,10 @@ class Elections:
         slave = await self._instance.proxied.own_address(slave)
         config = await self._slave(slave)
         if _is_standby(config):
-            raise ConfigError(f"the broker at {slave} is a standby: name a voter, or make its site the voters with `trmq ha switch`")
+            raise ConfigError(
+                f"the broker at {slave} is a standby, which does not vote and cannot be elected: name a voter, "
+                "or make the standbys the voters with `trmq ha switch`"
+            )
         broker_id = config["brokerId"]
         try:
             await self._instance.ask(master, RequestCode.TRMQ_TRANSFER_MASTER, {"brokerId": broker_id}, timeout=CHANGE_S)

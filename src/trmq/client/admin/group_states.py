@@ -134,7 +134,9 @@ class GroupStates:
             fields = {"consumerGroup": state.group, "clientId": client_id, "jstackEnable": "false"}
             found = fastjson.loads(await self._ask(RequestCode.GET_CONSUMER_RUNNING_INFO, fields))
             if not isinstance(found, dict) or not isinstance(found.get("mqTable") or {}, dict):
-                raise RemoteProtocolError(f"the running info of {client_id} has no table of queues", ResponseCode.SYSTEM_ERROR)
+                raise RemoteProtocolError(
+                    f"the running info of consumer {client_id} is malformed: it has no table of queues (mqTable)", ResponseCode.SYSTEM_ERROR
+                )
             return found
 
         told, failures = await ask_each([member.client_id for member in state.members], running_info)

@@ -138,7 +138,7 @@ def _outcome(what: str, done: list[str], failures: Mapping[str, TrmqError]) -> l
     if not failures:
         return done
     error = next(iter(failures.values()))
-    elsewhere = f", only at {', '.join(done)}" if done else ""
+    elsewhere = f" (it is changed only at {', '.join(done)})" if done else ""
     causes = dict.fromkeys(str(one.remark if isinstance(one, RemoteRefused) else one) for one in failures.values())
     text = f"{what} is not changed at {', '.join(sorted(failures))}{elsewhere}: {'; '.join(causes)}"
     if isinstance(error, RemoteRefused):

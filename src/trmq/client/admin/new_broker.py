@@ -32,7 +32,12 @@ async def introduce_groups(instance: Instance, groups: BrokerGroups, topic: str,
     except RouteNotFound:
         pass  # it is new everywhere
     except TrmqError as error:
-        logger.warning("the metrics of %s lack the lag of stopped groups in %s until they run: %s", ", ".join(new_masters), topic, error)
+        logger.warning(
+            "the metrics of %s lack the lag of stopped consumer groups in topic %s until those groups run again: %s",
+            ", ".join(new_masters),
+            topic,
+            error,
+        )
 
 
 async def _introduce(instance: Instance, address: str, group: str, topic: str) -> None:

@@ -37,5 +37,7 @@ async def message_at(instance: Instance, queue: MessageQueue, offset: int, stats
             raise
         raise MessageExpired(f"the message at offset {offset} of {name} has expired") from None
     if not found:
-        raise CorruptRecord(f"offset {offset} of {name} has no readable message: it was compacted away, or run `trmq store check`")
+        raise CorruptRecord(
+            f"offset {offset} of {name} has no readable message: it was compacted away, or it is damaged, which `trmq store check` shows"
+        )
     return found[0]

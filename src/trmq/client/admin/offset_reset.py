@@ -125,7 +125,11 @@ class OffsetReset:
         if stored.keys() >= set(range(queue_count)):
             return
         if broadcasts:
-            raise Unsupported(None, f"the broadcasting consumers of group {self.group} keep their own offsets: let each of them seek")
+            raise Unsupported(
+                None,
+                f"the broadcasting consumers of group {self.group} keep their own offsets, which the broker cannot reset: "
+                "call seek() in each consumer",
+            )
         raise RemoteRefused(ResponseCode.SYSTEM_ERROR, self._lack_of_offsets(tables.address))
 
     def _lack_of_offsets(self, address: str) -> str:

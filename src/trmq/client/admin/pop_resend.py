@@ -63,7 +63,10 @@ async def needs_way_for_pops(groups: BrokerGroups, route: TopicRoute, group: str
     if not only_pops:
         return False
     if not await ask(RequestCode.TRMQ_GET_MESSAGE_FATE, {"topic": route.topic}):  # it came in the same release
-        raise ConfigError(f"group {group} pops, and broker group {name} runs Apache RocketMQ or an earlier trmq: {TO_ORIGIN}")
+        raise ConfigError(
+            f"group {group} pops, and broker group {name} runs Apache RocketMQ or an earlier trmq, "
+            f"which cannot resend to only that group: {TO_ORIGIN}"
+        )
     if settings.get("consumeMessageOrderly") or BIND_TOPIC in (settings.get("attributes") or {}):
-        raise ConfigError(f"group {group} pops in order, and such pops read no retries: {TO_ORIGIN}")
+        raise ConfigError(f"group {group} pops in order, so it does not read its retry topic and would not get the copy: {TO_ORIGIN}")
     return True

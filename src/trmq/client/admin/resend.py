@@ -113,7 +113,10 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
     """
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
     if admin._instance.proxied.has_proxy:
-        raise ConfigError(f"the former voters are standbys, and standbys cannot be reached through the proxy: {FROM_INSIDE}")
+        raise ConfigError(
+            "the former voters, which have the lost messages, are standbys now, and standbys cannot be reached through the proxy: "
+            f"{FROM_INSIDE}"
+        )
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")
     # The states are read before the tails. A broker saves its tail before it rejoins, so one that has rejoined lists its tail below.
@@ -206,7 +209,7 @@ class _Run:
             where = f"{source.tail.name} at {source.address} is damaged from byte {reader.position} on ({error})"
             self.report.problems.append(
                 f"{where}: the remaining messages can come only from another broker's tail file, so resend from the other brokers first, "
-                "and then give up this file"
+                "and then give up the rest of this file with --give-up"
             )
         return range(first, self.lost.taken)
 

@@ -40,7 +40,7 @@ def voter_ids(voters: str | Iterable[str], names: MachineNames | None = None) ->
         else:
             raise ConfigError(f"{entry!r} is not the id of a broker: give the new voters as in n3,n4,n5")
         if member in ids:
-            raise ConfigError(f"the list has {member} twice: name each new voter once")
+            raise ConfigError(f"the list of new voters has {member} twice: name each new voter once")
         ids.append(member)
     return sorted(ids)
 
@@ -210,10 +210,11 @@ def plan_force(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     best_of_all = max(survey.states.values(), key=_position)
     if _position(best_of_all) > _position(best):
         raise ConfigError(
-            f"{best_of_all.member} has a more up-to-date log than each new voter: add it to the list, or stop it to go on without it"
+            f"{best_of_all.member} has a more up-to-date log than each new voter: add it to the list of new voters, "
+            "or stop it to switch without its newer messages"
         )
     if (first := next((state for state in listed if not state.blank), None)) is None:
-        raise ConfigError("each broker of the list has a new data directory: add a broker that has been in the group")
+        raise ConfigError("each of the new voters has a new data directory: add a broker that has been in the group and still has its data")
     # A site that was cut off may have written on. Its log cannot tell since when a later generation has acknowledged other messages.
     is_outdated = generation_of(best.last_epoch) < survey.generation
     safe_until_ms = 0 if is_outdated else max(0, best.complete_until_ms - 1)

@@ -107,7 +107,10 @@ class SwitchSteps:
         deadline = math.inf
         while not survey.is_served_by(voters):
             if (master := survey.master) is not None and (other := master.goal or master.voters) != voters:
-                raise ConfigError(f"another switch has chosen {', '.join(other)}: agree on one list, and repeat this")
+                raise ConfigError(
+                    f"another switch has chosen {', '.join(other)} as the voters: agree on one list with whoever ran `trmq ha switch`, "
+                    "and repeat the command"
+                )
             if (progress := survey.progress(voters)) != told:
                 tell(progress)
                 told = progress
@@ -144,7 +147,10 @@ class SwitchSteps:
             return survey
         advice = "see `trmq ha status`"
         if plan.forcing is not None:
-            advice = f"if you force another list now, let the broker at {plan.forcing.address} return only with an empty data directory"
+            advice = (
+                f"if you force a switch to other voters now, let the broker at {plan.forcing.address} return only with an empty data "
+                "directory"
+            )
         raise RequestTimeout(f"no broker has confirmed the switch in {STALL_S:g} s, and it may still take place: {advice}")
 
     async def _request(self, plan: SwitchPlan, survey: GroupSurvey) -> bool:

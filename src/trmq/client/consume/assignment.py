@@ -230,7 +230,12 @@ class Assignment:
             try:
                 since = await self.start_offsets.since(cache.queue, cache.newest_ms - CLOCKS_APART_MS)
             except TrmqError as error:
-                logger.log(log_level(error), "the new offset of %s is not known yet: %s", cache.queue, error)
+                logger.log(
+                    log_level(error),
+                    "the broker has lost messages of %s, and the offset at which to continue is not known yet: %s",
+                    cache.queue,
+                    error,
+                )
                 return
             await self.resume_at(cache, min(since, end))
 
@@ -408,7 +413,10 @@ class Assignment:
             now = trio.current_time()
             level = logging.WARNING if now >= self._quiet_until.get(name, now) else logging.DEBUG
             self._quiet_until[name] = now + LOCKS_LOST_TOGETHER
-            text = "group %s: the lock of %s was lost, perhaps with others of that broker; such queues are locked again later"
+            text = (
+                "group %s: the lock of %s was lost, perhaps with other queue locks at that broker; "
+                "this consumer stops reading these queues until it has locked them again"
+            )
             if self.can_ask(cache.queue.topic, self._instance.home(cache.queue)):
                 text += ". If a handler blocks the event loop, run its blocking calls in a thread"
             logger.log(level, text, self._options.group, cache.queue)
@@ -466,7 +474,12 @@ class Assignment:
                     return False
                 offset = await offset_to_commit(self._instance, self._options.group, self._offsets, cache)
             except TrmqError as error:
-                logger.log(log_level(error), "the finished messages of %s are not committed now: %s", queue, error)
+                logger.log(
+                    log_level(error),
+                    "the offset of the finished messages of %s could not be committed after its lock was lost: %s",
+                    queue,
+                    error,
+                )
                 return not isinstance(error, (*NO_ANSWER, NotTheMaster))
             if not self.locks.holds(lease):  # another handler has blocked the loop meanwhile
                 return False

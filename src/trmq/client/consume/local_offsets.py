@@ -175,7 +175,11 @@ class LocalOffsets:
         try:
             self._write(self._number, self._progress(complete=True))
         except (ConfigError, LogError) as error:
-            logger.warning("the offset file %s was not written: %s", self._path(self._number), error)
+            logger.warning(
+                "the offset file %s was not written, so messages may be delivered again after a restart: %s",
+                self._path(self._number),
+                error,
+            )
         finally:
             self._close()
 
@@ -270,7 +274,7 @@ class LocalOffsets:
                 noted = {name: int(ms) for name, ms in found.get("notedMs", {}).items()}
                 return Progress(table, int(found.get("seenMs", 0)), int(found.get("sinceMs", 0)), began, trails, noted)
             except (Unreadable, RemoteProtocolError, ValueError, KeyError, TypeError, AttributeError) as error:
-                logger.warning("the offset file %s cannot be read (%s)", name, error)
+                logger.warning("the offset file %s cannot be read (%s), so this broadcasting consumer ignores it", name, error)
         return Progress()
 
     def _write(self, number: int, progress: Progress) -> None:
@@ -322,6 +326,6 @@ class LocalOffsets:
             self._write(self._number, self._progress())
             await self._back_up()
         except (ConfigError, LogError) as error:
-            logger.warning("the offset file %s was not written: %s", path, error)
+            logger.warning("the offset file %s was not written, so messages may be delivered again after a restart: %s", path, error)
             return set()
         return set(offsets)

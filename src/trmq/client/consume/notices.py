@@ -154,7 +154,7 @@ class Notices:
             while not self._running.cancel_called and (self._is_calling or self._lost or self._leaving()):
                 await self._called.wait()
         except trio.Cancelled:
-            text = "group %s: a callback has not ended in time, and the consumer closes without it; raise drain_timeout"
+            text = "group %s: a rebalance callback has not ended in time, and the consumer closes without it; raise drain_timeout"
             logger.warning(text, self._options.group)
             raise
         finally:
@@ -232,7 +232,11 @@ class Notices:
             error.add_note(f"on_assigned has failed {TRIES_MAX} times, so this consumer has left group {self._options.group}")
             self._on_failure(error)
         else:
-            logger.warning("group %s: on_assigned failed; its queues wait until it is called again", self._options.group, exc_info=error)
+            logger.warning(
+                "group %s: on_assigned failed; the new queues are not consumed until a later call of it succeeds",
+                self._options.group,
+                exc_info=error,
+            )
 
     async def _revoke(self, turns: Sequence[_Turn], nursery: trio.Nursery) -> None:
         """Call `on_revoked`, and let the queues go however it ends. A queue whose lock has lapsed goes to `on_lost`."""

@@ -113,7 +113,7 @@ class QueueLocks:
                 if patient and isinstance(error, (*NO_ANSWER, NotTheMaster)) and trio.current_time() < until:
                     await trio.sleep(AGAIN)
                     continue
-                logger.log(log_level(error), "queues stay locked for up to a minute: %s", error)
+                logger.log(log_level(error), "queues could not be unlocked, so they stay locked for up to a minute: %s", error)
             break
         for queue in not_taken_again():
             del self._asked[queue]

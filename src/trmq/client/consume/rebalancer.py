@@ -281,7 +281,13 @@ class Rebalancer:
                 if begun.get(queue) != (began, for_ms) or queue not in assignment.caches:
                     continue
                 if offset < began:
-                    logger.warning("%s started at offset %d, but its group subscribed earlier: it goes back to %d", queue, began, offset)
+                    logger.warning(
+                        "%s started at offset %d, but its group subscribed earlier: the consumer goes back to %d, "
+                        "so that it misses no message",
+                        queue,
+                        began,
+                        offset,
+                    )
                     for cache in assignment.drop_moved({queue: offset}):
                         nursery.start_soon(self._go_back, cache, offset, (began, for_ms))
                 begun[queue] = min(offset, began), since_ms

@@ -71,7 +71,7 @@ class Redelivery:
         if await self._copy(message, delay_level, self.send_back, self.republish):
             message.cache.finish(message)
             return
-        logger.warning("%r could not be returned to the broker; it is delivered again in %s s", message, LOCAL_RETRY)
+        logger.warning("%r could not be returned to the broker for a retry; this consumer delivers it again in %s s", message, LOCAL_RETRY)
         self.offer_later(message, LOCAL_RETRY)
 
     def retry_in_place(self, message: Delivery, delay_level: int) -> None:
@@ -231,7 +231,12 @@ class Redelivery:
         try:
             await self._instance.ask(address, RequestCode.CONSUMER_SEND_MSG_BACK, fields, timeout=5.0)
         except TrmqError as error:
-            logger.info("%r was not taken back by %s: %s", message, broker_name, error)
+            logger.info(
+                "%r could not be sent back to broker %s for a retry or as a dead letter; the consumer keeps it until a copy is stored: %s",
+                message,
+                broker_name,
+                error,
+            )
             return False
         return True
 
@@ -270,13 +275,19 @@ class Redelivery:
         key = properties.setdefault(UNIQ_KEY, self._instance.new_key())
         encoded, dropped = fit_properties(properties)
         if dropped:
-            logger.error("%r comes back without its properties %s: they are too long to be stored in a retry copy", message, dropped)
+            logger.error(
+                "%r is delivered again without its properties %s: they are too long to be stored in a retry copy", message, dropped
+            )
         try:
             async with self._turn_to_unpack(message):
                 copy = Message(self._options.retry_topic, read_body(message), key, encoded, flag=message.flag)
                 result = await self._sender.send(copy, reconsume=(times, limit))
         except TrmqError as error:
-            logger.info("%r was not re-published: %s", message, str(error))  # the error's traceback has the unpacked body
+            logger.info(
+                "%r could not be published to the group's retry topic; the consumer keeps it until a copy is stored: %s",
+                message,
+                str(error),  # the error's traceback has the unpacked body
+            )
             return False
         return result.status not in (SendStatus.FLUSH_DISK_TIMEOUT, SendStatus.FLUSH_SLAVE_TIMEOUT)  # such a copy may still be lost
 

@@ -137,7 +137,12 @@ class BrokerGroups:
             if name not in self._disputed and (knowing := roster.only_known_at(name)):
                 self._disputed.add(name)
                 servers = ", ".join(address_text(*address) for address in knowing)
-                logger.warning("broker group %s is known only at name server %s: if it was retired, retire it there too", name, servers)
+                logger.warning(
+                    "broker group %s is known only at name server %s, and is down: if it was retired, "
+                    "retire it there too with `trmq ha retire`",
+                    name,
+                    servers,
+                )
 
     async def gone(self, route: TopicRoute | None = None) -> list[str]:
         """The broker groups, of the route's topic or of all, of which no broker can be asked."""
@@ -150,7 +155,7 @@ class BrokerGroups:
         warned = self._down
         self._down = sorted(groups.keys() - found.keys())
         if found and self._down and self._down != warned:
-            logger.warning("the result is partial: %s; wait for it%s", without_master(self._down), retire_hint(self._down))
+            logger.warning("the result is partial: %s; ask again later%s", without_master(self._down), retire_hint(self._down))
         return found
 
     async def check_complete(self, topic: str | None = None, cluster: str | None = None) -> None:

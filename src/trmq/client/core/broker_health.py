@@ -283,7 +283,7 @@ class BrokerHealth:
         if address in self._lost:
             await self._learn_name(await self._remoting.connection(address, timeout=ANSWER), address)
         if not self.is_of(address, broker_name):
-            raise ConnectionLost(f"another broker than {broker_name!r} is at {address}", definite=True)
+            raise ConnectionLost(f"the address {address} now belongs to another broker than {broker_name!r}", definite=True)
 
     async def _learn_name(self, conn: Connection, address: str) -> None:
         """Store the name of the broker behind `conn` in `_names`. If the connection does not tell it, ask for the configuration, once."""

@@ -47,4 +47,4 @@ def offset_of(answer: Command, code: int) -> int:
     try:
         return int(answer.ext["offset"])
     except (KeyError, ValueError):
-        raise RemoteProtocolError(f"the answer to request {code} carries no offset") from None
+        raise RemoteProtocolError(f"the broker's answer to request {code} is malformed: it carries no offset") from None

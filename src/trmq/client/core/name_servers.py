@@ -385,8 +385,10 @@ class NameServers:
         route.broker_datas = [self.generations.renewed(group) for group in route.broker_datas]
         if (rest := without_groups(route, self.generations.stale(route.broker_datas))).broker_datas:
             return rest
-        problem = f"{NO_NAME_SERVER} with the brokers that {min(stale)} has since its forced switch"
-        remedy = "check the name servers of their site, or restart this client and its proxy if that site is gone for good"
+        problem = (
+            f"{NO_NAME_SERVER} with the current brokers of {min(stale)}, only with those from before its forced switch to another site"
+        )
+        remedy = "check the name servers of the new site, or restart this client and its proxy if that site is gone for good"
         raise ConnectionLost(f"{problem}: {remedy}", definite=True)
 
     async def _best_route(self, fields: Mapping[str, str]) -> TopicRouteData | None:

@@ -92,7 +92,7 @@ class ProxiedBrokers:
         conn = await self._remoting.connection(port)
         config = properties_of(_checked(await conn.request(RequestCode.GET_BROKER_CONFIG, {}, timeout=API_TIMEOUT)))
         if (found := _own_address(config)) != address:
-            raise ConnectionLost(f"{port} leads to {found}", definite=True)
+            raise ConnectionLost(f"the proxy's port {port} leads to {found}, which is another broker", definite=True)
         return conn
 
 

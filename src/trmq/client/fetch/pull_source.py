@@ -184,7 +184,7 @@ class PullSource(Generic[R]):
         """Decode the records of a pull from `position`, up to the first damaged one, and apply the tag filter."""
         end = header.next_begin_offset
         if end < position:
-            raise RemoteProtocolError(f"asked for messages from offset {position} on, the answer ends at {end}")
+            raise RemoteProtocolError(f"the broker's answer to a pull from offset {position} is invalid: it ends at the lower offset {end}")
         messages, problem = _decode_logical(
             data=body, queue=self.queue, kind=self._kind, first=position, end=end, delta=header.offset_delta
         )

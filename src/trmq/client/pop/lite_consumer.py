@@ -121,7 +121,7 @@ class LiteConsumer(SimpleConsumer):
                 raise error
 
     def after_failure(self, message: Delivery) -> str:
-        return f"it comes back, and lite topic {message.lite_topic} waits for it; nack(delay_level=-1) makes it a dead letter"
+        return f"it is delivered again, and lite topic {message.lite_topic} waits for it; nack(delay_level=-1) makes it a dead letter"
 
     async def open(self, nursery: trio.Nursery) -> None:
         await super().open(nursery)

@@ -211,4 +211,4 @@ def entries_of(text: str | None) -> dict[tuple[str, str], int]:
     try:
         return {(flag, queue): int(value) for flag, queue, value in (entry.split(" ") for entry in (text or "").split(";") if entry)}
     except ValueError:
-        raise RemoteProtocolError(f"the answer to a pop has the invalid list {str(text)[:80]!r}") from None
+        raise RemoteProtocolError(f"the broker's answer to a pop is malformed: it has the invalid list {str(text)[:80]!r}") from None

@@ -252,7 +252,7 @@ class SimpleConsumer:
 
     def after_failure(self, message: Delivery) -> str:
         """The text for the log that says what happens to a message whose handler has failed."""
-        return f"it comes back later, or after the group's last try (retryMaxTimes) it is a dead letter, in %DLQ%{self.group}"
+        return f"it is delivered again later, or after the group's last try (retryMaxTimes) it is a dead letter, in %DLQ%{self.group}"
 
     # --- for the client
 

@@ -73,7 +73,7 @@ class ReaderPuller:
                 case Damaged(problem, told):
                     if damaged:
                         raise CorruptRecord(
-                            f"{queue} has a damaged message before offset {told} ({problem}); go on with seek(queue, {told})"
+                            f"{queue} has a damaged message before offset {told} ({problem}); to skip it, go on with seek(queue, {told})"
                         )
                     damaged = True  # request the record alone, to learn the offset after it
                     continue

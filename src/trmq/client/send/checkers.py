@@ -101,7 +101,7 @@ class Checkers:
     ) -> None:
         """Answer the group's checks until the returned scope is cancelled."""
         if sender.group == self._default_group and not topics:
-            logger.warning("after a restart, this checker may miss open transactions: give group= or check_topics=")
+            logger.warning("after a restart, this checker may miss open transactions: give group= or check_topics= to producer()")
         async with trio.open_nursery() as nursery:
             self.by_group.setdefault(sender.group, []).append(entry := _Entry(sender, checker, _name_of(checker), nursery))
             try:
@@ -203,7 +203,11 @@ class Checkers:
         finally:
             self._waiting_bytes -= size
         if found is False and not own:
-            logger.warning("transaction %s may belong to another checker, so it is not rolled back: give each service its own group=", key)
+            logger.warning(
+                "transaction %s may belong to another checker, so it is not rolled back although this checker returned False: "
+                "give each service its own producer(group=...)",
+                key,
+            )
         elif isinstance(found, bool):
             outcome = TRANSACTION_COMMIT if found else TRANSACTION_ROLLBACK
             answer = EndTransaction(

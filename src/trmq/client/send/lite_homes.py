@@ -101,7 +101,7 @@ class _Parent:
             names = self._instance.name_servers.text("; ")
             raise ConnectionLost(f"no name server lists the broker groups in time ({names}){REMEDY}", definite=True)
         if self._uncounted:
-            problem = f"broker group {self._uncounted[0]!r} has no master, and its share of the lite topics is unknown"
+            problem = f"broker group {self._uncounted[0]!r} has no master, so the client cannot tell which lite topics belong to it"
             raise ConnectionLost(f"{problem}: start it, or remove it with `trmq ha retire`", definite=True)
 
     @property

@@ -361,7 +361,9 @@ def _pack_batch(topic: str, parts: Sequence[Message], size_max: int, *, queue_ch
     _check_batch(topic, parts)
     sharding_keys = sorted({part.sharding_key for part in parts if part.sharding_key is not None})
     if len(sharding_keys) > 1 and not queue_chosen:
-        raise MessageIllegal(f"a batch goes to one queue, but sharding keys {sharding_keys[:2]} may have two: send one batch per key")
+        raise MessageIllegal(
+            f"a batch goes to one queue, but sharding keys {sharding_keys[:2]} may belong to different queues: send one batch per key"
+        )
     body = encode_batch([(part.flag, part.body, part.properties.encode()) for part in parts])
     if len(body) > size_max:
         raise MessageIllegal(f"the batch takes {len(body)} bytes; at most {size_max} are allowed: split it, or {LARGER}")

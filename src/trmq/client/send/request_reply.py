@@ -153,7 +153,10 @@ class Requests:
         properties = decode_properties(header.properties or "")
         pending = self.pending.get(properties.get(CORRELATION_ID, ""))
         if pending is None or pending.reply is not None:
-            logger.info("a reply to request %s is dropped: the request has ended", properties.get(CORRELATION_ID))
+            logger.info(
+                "a reply to request %s is dropped: the request has ended, because it has a reply already or no longer waits for one",
+                properties.get(CORRELATION_ID),
+            )
         else:
             properties[ARRIVE_TIME] = str(self._instance.host.wall_ms())
             pending.reply = _received(header, bytes(command.body), encode_properties(properties))

@@ -95,7 +95,11 @@ class Transaction:
             except TrmqError as error:
                 if isinstance(error, RemoteRefused) and error.code == ResponseCode.TRANSACTION_FAILED:
                     raise
-                logger.warning("the end of transaction %s is not confirmed, so the checker may be asked: %s", self.message_id, error)
+                logger.warning(
+                    "the commit or rollback of transaction %s is not confirmed, so the broker may ask the checker for the outcome: %s",
+                    self.message_id,
+                    error,
+                )
         elif outcome != self._outcome:
             raise ValueError(
                 f"transaction {self.message_id} has already ended with the opposite outcome: call only one of commit and rollback"

@@ -149,7 +149,11 @@ class Delivery(Received, Generic[V]):
             else:
                 self.owner.abandoned(self)
         elif logged:
-            logger.warning("the handler of %r failed after its ack, nack or put_back; that decision stands", self, exc_info=error)
+            logger.warning(
+                "the handler of %r failed after its ack, nack or put_back; that decision stands, and the failure causes no retry",
+                self,
+                exc_info=error,
+            )
         return logged and not check
 
 

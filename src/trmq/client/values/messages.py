@@ -227,7 +227,7 @@ def _encode_extra(
             raise TypeError(f"{what} must be a str, not {type(text).__name__}: convert {text!r} first")
     for name, value in (properties or {}).items():
         if name in RESERVED:
-            raise MessageIllegal(f"property {name!r} is reserved: use the argument made for it")
+            raise MessageIllegal(f"property {name!r} is reserved: rename it, or use the argument made for it, such as tag= or keys=")
         if not name or not isinstance(value, str) or not value:
             raise MessageIllegal(f"property {name!r} needs a name and a value that is a non-empty string")
         extra[name] = value

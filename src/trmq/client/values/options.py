@@ -52,7 +52,7 @@ def start_of(where: FromWhere | str, from_ms: float | None) -> FromWhere:
     if not isinstance(found, FromWhere):
         raise ConfigError(f"from_where={where!r}: give {', '.join(map(repr, names))}")
     if (found is FromWhere.TIMESTAMP) != (from_ms is not None):
-        raise ConfigError("from_ms and from_where=FromWhere.TIMESTAMP go together")
+        raise ConfigError("from_ms and from_where=FromWhere.TIMESTAMP go together: give both or neither")
     return found
 
 
@@ -129,17 +129,19 @@ class ConsumerOptions:
         if self.broadcasting:
             return "a broadcast message is not retried"
         if limit is not None:
-            return f"that was its last try: it is {dead}" if times >= limit else "it comes back later"
+            return f"that was its last try: it is {dead}" if times >= limit else "it is delivered again later"
         if self.orderly:
-            return "it comes back later, unless the group limits its retries and that was the last"
-        return f"it comes back later, or after the group's last try (retryMaxTimes) it is {dead}"
+            return "it is delivered again later, unless the group limits its retries and that was the last try"
+        return f"it is delivered again later, or after the group's last try (retryMaxTimes) it is {dead}"
 
 
 def subscriptions_of(topic: str | Sequence[str] | Mapping[str, str], expression: str, version: int) -> tuple[Subscription, ...]:
     """One subscription for each topic. Raises `ConfigError`. `topic`: a name, several names, or a mapping of name to its own filter."""
     wanted = {topic: expression} if isinstance(topic, str) else topic if isinstance(topic, Mapping) else dict.fromkeys(topic, expression)
     if isinstance(topic, Mapping) and expression != "*":
-        logger.warning("filter=%r has no effect, because each topic has its own filter in the mapping", expression)
+        logger.warning(
+            "filter=%r has no effect, because each topic has its own filter in the mapping that was given as the topic", expression
+        )
     if not wanted:
         raise ConfigError("a consumer needs at least one topic")
     for name in wanted:

@@ -456,7 +456,7 @@ async def test_the_groups_own_limit_holds_where_a_consumer_sets_none(autojump_cl
 
 def test_what_becomes_of_a_failed_message_is_said_as_it_is() -> None:
     options = ConsumerOptions(group="g", subscriptions=(), max_reconsume_times=2)
-    assert options.after_failure(1) == "it comes back later"
+    assert options.after_failure(1) == "it is delivered again later"
     assert options.after_failure(2) == "that was its last try: it is a dead letter, in %DLQ%g"
     assert attrs.evolve(options, broadcasting=True).after_failure(0) == "a broadcast message is not retried"
 
