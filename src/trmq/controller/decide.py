@@ -95,7 +95,9 @@ class Rules:
             return problem
         if id not in group.members:
             if not 1 <= id < ID_MAX or (name not in self.state.groups and id != 1):
-                return refusal(Code.CONTROLLER_BROKER_ID_INVALID, f"{name} cannot give the id {id}: ask for the next id")
+                return refusal(
+                    Code.CONTROLLER_BROKER_ID_INVALID, f"the id {id} cannot be assigned in broker group {name}: ask for the next id"
+                )
             # The group is full. Make room by dropping the old ids of brokers whose stores were wiped.
             if len(group.members) >= MEMBERS_MAX:
                 group = replace(group, members=self.elector(group, now).present)
@@ -204,7 +206,9 @@ class Rules:
             winner = elector.successor()
         if winner is None:
             code = Code.CONTROLLER_MASTER_NOT_AVAILABLE if id == -1 else Code.CONTROLLER_ELECT_MASTER_FAILED
-            return refusal(code, f"{name} gets no new master: it must be alive, caught up, and in the SyncStateSet {list(group.in_sync)}")
+            return refusal(
+                code, f"{name} gets no new master: a candidate must be alive, caught up, and in the SyncStateSet {list(group.in_sync)}"
+            )
         group = replace(elector.led_by(winner), designated=request.designate_elect)
         return _elected(group)._replace(event=self._event(group))
 
@@ -221,11 +225,20 @@ class Rules:
         if group.master != request.master_broker_id:
             return refusal(Code.CONTROLLER_INVALID_MASTER, f"broker {request.master_broker_id} is not the master of {name}")
         if group.master_epoch != request.master_epoch:
-            return refusal(Code.CONTROLLER_FENCED_MASTER_EPOCH, f"the master epoch of {name} is {group.master_epoch}")
+            return refusal(
+                Code.CONTROLLER_FENCED_MASTER_EPOCH,
+                f"the master epoch of {name} is {group.master_epoch}, but the request has {request.master_epoch}",
+            )
         if group.set_epoch != wanted.sync_state_set_epoch:
-            return refusal(Code.CONTROLLER_FENCED_SYNC_STATE_SET_EPOCH, f"the epoch of the SyncStateSet of {name} is {group.set_epoch}")
+            return refusal(
+                Code.CONTROLLER_FENCED_SYNC_STATE_SET_EPOCH,
+                f"the epoch of the SyncStateSet of {name} is {group.set_epoch}, but the request has {wanted.sync_state_set_epoch}",
+            )
         if ids == set(group.in_sync) or group.master not in ids:
-            return refusal(Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED, "the new SyncStateSet must differ, and must contain the master")
+            return refusal(
+                Code.CONTROLLER_ALTER_SYNC_STATE_SET_FAILED,
+                "the new SyncStateSet must differ from the present one, and must contain the master",
+            )
         if unknown := ids - group.members.keys():
             return refusal(Code.CONTROLLER_INVALID_REPLICAS, f"{name} has no broker {min(unknown)}")
         if dead := [id for id in ids if id not in group.in_sync and self.liveness.dead(group, id, now)]:
@@ -310,7 +323,7 @@ def _bad_move(elector: Elector, request: headers.RegisterToController) -> Decisi
     if request.trmq_max_offset is None:
         return None
     if id in group.in_sync and elector.is_old_copy(id, request.trmq_max_offset, bool(request.trmq_rebooted)):
-        remedy = f"{if_copy}; else it joins when a master has dropped that id from its SyncStateSet"
+        remedy = f"{if_copy}; otherwise this broker joins when a master has dropped that id from its SyncStateSet"
         return refusal(Code.SYSTEM_BUSY, f"{taken}, and may have a longer log: {remedy}")
     return None if request.trmq_rebooted else refusal(Code.CONTROLLER_INVALID_REPLICAS, f"{taken}: register again with trmqRebooted")
 

@@ -76,7 +76,7 @@ class Group:
         count = len(self.addresses)
         if count % 2:
             return None
-        return f"{self.keys}Peers has {count} members, which survive no more failures than {count - 1}: use an odd number"
+        return f"{self.keys}Peers has {count} members, which survive no more failures than {count - 1} members do: use an odd number"
 
     def read_own(self, disk: Disk, path: str, decode: Callable[[bytes], Content]) -> Content | None:
         """Read and decode a file of this member. Returns None if there is no file.

@@ -161,7 +161,8 @@ class Journal:
         if (configured := sorted(self._group.addresses)) not in lists:
             raise StoreMismatch(
                 f"{self._path} belongs to a group of {', '.join(lists[-1])}, but {self._group.keys}Peers has {', '.join(configured)}: "
-                "start with the former ids, also if this member has missed a change; only `trmq ha controllers` changes the members"
+                "start with the former ids in that setting, even if the members were changed while this node was down; only "
+                "`trmq ha controllers` changes the members"
             )
 
 

@@ -206,12 +206,14 @@ class Node:
         await self.settle()
         group = self.peers.group
         if len(peers) > LIST_MAX:
-            raise ConfigError(f"the list has {len(peers)} characters: it may have at most {LIST_MAX}")
+            raise ConfigError(f"the list of controller nodes has {len(peers)} characters: it may have at most {LIST_MAX}")
         wanted = group.with_peers(peers)
         if wanted.addresses == group.addresses:
             return wanted
         if group.me not in wanted.addresses:
-            raise ConfigError(f"{group.me} is the leader, so it cannot be removed: restart it, and another member takes over")
+            raise ConfigError(
+                f"{group.me} is the leader, so it cannot be removed: restart it, so that another member takes over, and repeat the command"
+            )
         # `objection` is told that a new member runs with this list. `_wait_for_new_member` finds out whether that is true.
         applicant = next(((member, wanted.peers) for member in wanted.addresses if member not in group.addresses), None)
         if problem := objection(group, wanted, self.raft.election.answering(trio.current_time()), applicant):
@@ -245,8 +247,9 @@ class Node:
             await self._lead_until(lambda: not missing())
         if names := ", ".join(missing()):
             raise CannotVoteYet(
-                f"the new list is in effect, but {names} cannot vote yet, so stop no node: a new node must first hear from all others, "
-                "and logs which are missing; repeat the command until it succeeds, or remove that node"
+                f"the new list of controller nodes is in effect, but {names} cannot vote yet, so stop no node: a new node must first hear "
+                "from all others, and its log output names those that it waits for; repeat the command until it succeeds, or remove that "
+                "node"
             )
 
     async def resign(self) -> None:

@@ -111,7 +111,7 @@ class Peers(Service):
                 if not told.awaited:
                     return None
                 return f"{member} could not vote, because it has not heard from {told.awaited}: connect them, with the same version of trmq"
-            problem = "the server there has another group or list"
+            problem = f"the server at that address has another {wanted.keys}Group or {wanted.keys}Peers"
         except TrmqError as error:
             problem = str(error)
         if address not in self._members:

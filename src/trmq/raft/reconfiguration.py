@@ -197,7 +197,9 @@ class Reconfiguration:
         self.check_known(members)
         if me not in members or election.blank:
             remedy = "ask one of the new voters whose data directory is not empty"
-            raise ConfigError(f"{me} cannot begin this switch to new voters: {remedy}")
+            raise ConfigError(
+                f"{me} cannot begin a forced switch, because it is not one of the new voters, or its data directory is empty: {remedy}"
+            )
         if election.leader is not None and known_generation <= self.generation:
             raise ConfigError(f"the master {election.leader} answers: switch without --force, which loses nothing")
         numbers = [int(member[1:]) for member in (*self.roster.members, *self.standbys)]
@@ -217,7 +219,9 @@ class Reconfiguration:
         """Raises `ConfigError` if the list is empty, or if this broker knows no address of one of its members."""
         if not members or not set(members) <= self._seats.keys():
             known = ", ".join(sorted(self._seats))
-            raise ConfigError(f"{self._election.me} knows only the brokers {known}: name some of these, or start the others first")
+            raise ConfigError(
+                f"{self._election.me} knows only the brokers {known}: choose the new voters among these, or start the others first"
+            )
 
     def hold_back(self, routed_generation: int, now: float) -> None:
         """Keep this voter from campaigning while its roster may have been replaced. Call this before each tick.

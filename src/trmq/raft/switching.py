@@ -30,7 +30,7 @@ def next_step(roster: Roster, leader: str, running: Set[str], caught_up: Set[str
     # Once the new voters have the role, the loss of one of them is no reason to stay between two sites.
     if joining or leader not in goal:
         if silent := goal - running:
-            return Step(obstacle=f"{min(silent)} does not answer: start it, or switch to a list without it")
+            return Step(obstacle=f"{min(silent)} does not answer: start it, or leave it out of the new voters")
         if behind := goal - caught_up:
             return Step(obstacle=f"{min(behind)} has not copied the log yet")
     # A stopped voter would raise the majority of each further step.

@@ -29,7 +29,10 @@ ENTRY = struct.Struct(">iq")
 EPOCH_REPORT = struct.Struct(">iq")
 FRAME = struct.Struct(">iiqiqq")
 REPORT_PREFIX = TRANSFER.to_bytes(4, "big")
-OTHER_MODE = "it does not speak the replication protocol of automatic failover: give all brokers of the group the same mode"
+OTHER_MODE = (
+    "it does not speak the replication protocol of automatic failover: give all brokers of the group the same mode "
+    "(enableControllerMode, enableDLegerCommitLog)"
+)
 
 
 def encode_hello(hello: Handshake, token: int | None) -> bytes:
@@ -49,7 +52,7 @@ def decode_welcome(data: bytes) -> tuple[EpochList, int] | None:
         return None
     state, size, log_end, _ = WELCOME.unpack_from(data)
     if state != HANDSHAKE or not 0 <= size <= EPOCHS_MAX * ENTRY.size or size % ENTRY.size or len(data) > WELCOME.size + size:
-        raise PeerRefused(f"the master was refused: {OTHER_MODE}")
+        raise PeerRefused(f"the master was refused by this slave: {OTHER_MODE}")
     if len(data) < WELCOME.size + size:
         return None
     try:
@@ -137,7 +140,7 @@ class EpochSlaveEnd(SlaveEnd):
         """Decode a frame's header, note its confirm offset, and return the log offset and size of its body. Raises `PeerRefused`."""
         state, size, offset, epoch, _, confirm = FRAME.unpack_from(data, at)
         if state != TRANSFER:
-            raise PeerRefused(f"the master was refused: {OTHER_MODE}")
+            raise PeerRefused(f"the master was refused by this slave: {OTHER_MODE}")
         if epoch > self.epoch:  # Apache's master keeps its connections when it is elected again
             raise PeerRefused(f"the master has begun epoch {epoch}, so the logs are compared again")
         if confirm > self.confirm:

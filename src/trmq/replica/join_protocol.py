@@ -97,8 +97,8 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
             )
         raise CannotFollow(
             f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, brokerId=0) "
-            f"to keep that part, or {RESYNC} to give it up; a master that becomes a slave keeps the records that only it has in a tail "
-            "file, outside its log"
+            f"to keep that part, or {RESYNC} to give it up; if the present master becomes a slave, it moves the records that only it has "
+            "out of its log, into a tail file"
         )
     return TruncationNeeded(common, f"{ends}; both are the same up to {common}", diverged=True)
 

@@ -319,7 +319,9 @@ class Master:
             self.refuse(peer[0], str(error))
             return None
         for ip, count, allowed in self.sessions.replicas.surplus():
-            logger.warning("%d HA connections from %s, of which %d count as slaves", count, ip, allowed)
+            logger.warning(
+                "%d HA connections from %s, of which %d count as slaves: the others do not count as replicas for a send", count, ip, allowed
+            )
         return session
 
     def _reason(self, session: MasterSession, group: BaseExceptionGroup[BaseException]) -> str:

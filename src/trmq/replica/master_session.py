@@ -132,11 +132,11 @@ class MasterSession:
             try:
                 checked = self._log.checked.run(offset, size)
             except TooManyFiles as error:
-                raise PeerRefused(f"it needs a segment that is closed, and this master {error}") from error
+                raise PeerRefused(f"it needs a commit log file that must be opened first, and this master {error}") from error
             except Damaged as damaged:
                 # Consumers of all queues would wait for this slave. An elected master needs its report, to tell what is committed.
                 if damaged.is_lasting and not self._config.elects:
-                    raise PeerRefused(f"it needs a record without an intact copy: {damaged}") from None
+                    raise PeerRefused(f"it needs a damaged record without an intact copy: {damaged}") from None
                 raise
         body = checked[:size]
         self.end.next_offset += len(body)

@@ -148,7 +148,9 @@ class MasterEnd:
                 "make it the master if it holds messages that this master lost, or run `trmq store resync` on it"
             )
         if offset < self.acked:
-            raise PeerRefused(f"it reports {offset} after {self.acked}: a slave's log does not shrink while it is connected")
+            raise PeerRefused(
+                f"it reports {offset} after {self.acked} as the end of its log: a slave's log does not shrink while it is connected"
+            )
         self.acked = offset
         if self.requested is None:
             self.requested = offset

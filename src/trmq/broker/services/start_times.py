@@ -191,7 +191,7 @@ class StartTimes:
         if not inquiry.is_saved.get(queue_id):
             remark = (
                 f"this broker cannot learn whether consumer group {group} is new, so a start now might skip the group's backlog: start "
-                "the servers that are down"
+                "the brokers and name servers that are down"
             )
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 

@@ -114,7 +114,9 @@ def check_policy(config: TopicConfig, *, static: bool = False) -> None:
     if (complaint := retention.check_retention(config.attributes)) is not None:
         raise _refused(complaint)
     if retention.RetentionRule.of(config.attributes) != retention.NO_RULE and (static or not takes_retention(config)):
-        raise _refused(f"a compaction, lite or static topic cannot have {retention.RESERVE_TIME} or {retention.UNTIL_READ}: leave it out")
+        raise _refused(
+            f"a compaction, lite or static topic cannot have {retention.RESERVE_TIME} or {retention.UNTIL_READ}: leave these attributes out"
+        )
     special = config.attributes.get("message.type") == "LITE" or config.attributes.get(QUEUE_TYPE) == BATCH_QUEUES
     if is_compacted(config) and (special or config.topic_name.startswith((RETRY_PREFIX, DLQ_PREFIX))):
         raise _refused("a retry, dead-letter, lite or batch topic cannot have cleanup.policy=COMPACTION: leave that attribute out")

@@ -85,7 +85,9 @@ class ForcedTails:
         with closing(self._disk.open_read(self._path(name))) as file:
             size = min(PIECE_BYTES, file.size - position)
             if position < 0 or size <= 0:
-                raise RemoteProtocolError(f"{name} has no byte {position}: it has {file.size} bytes", ResponseCode.INVALID_PARAMETER)
+                raise RemoteProtocolError(
+                    f"the tail file {name} has no byte {position}: it has {file.size} bytes", ResponseCode.INVALID_PARAMETER
+                )
             return await loaded(self._disk, lambda: bytes(file.read_at(position, size)))
 
     async def settle(self, name: str, *, given_up: bool) -> None:
@@ -102,5 +104,9 @@ class ForcedTails:
         """The path of a known tail file. Raises `RemoteProtocolError` if there is no such file."""
         if name not in self.tails or not self._disk.exists(f"trmq/{name}"):
             self.tails.pop(name, None)  # an operator has removed the file
-            raise RemoteProtocolError(f"this broker has no tail file {name[:80]!r} now: repeat the command", ResponseCode.INVALID_PARAMETER)
+            raise RemoteProtocolError(
+                f"this broker has no tail file {name[:80]!r} now (a file with messages that a forced switch removed from the log): repeat "
+                "the command",
+                ResponseCode.INVALID_PARAMETER,
+            )
         return f"trmq/{name}"

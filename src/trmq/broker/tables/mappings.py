@@ -68,13 +68,21 @@ def merged(old: QueueMapping | None, new: QueueMapping, *, force: bool) -> Queue
     """The mapping after an update. A queue that `new` leaves out stays. Raises `RemoteProtocolError` if `new` is invalid, or, without
     `force`, if it is older or would give a message another logical offset."""
     if not 0 < new.total_queues <= QUEUES_MAX or len(new.scope) > SCOPE_CHARS_MAX:
-        raise refused(new, f"totalQueues must lie between 1 and {QUEUES_MAX}, and scope may have {SCOPE_CHARS_MAX} characters")
+        raise refused(new, f"totalQueues must lie between 1 and {QUEUES_MAX}, and scope may have at most {SCOPE_CHARS_MAX} characters")
     if old is not None and not force and (new.epoch < old.epoch or new.scope != old.scope):
-        raise refused(new, f"this broker has epoch {old.epoch} in scope {old.scope}; run the command again")
+        raise refused(
+            new,
+            f"it has epoch {new.epoch} in scope {new.scope}, but this broker has epoch {old.epoch} in scope {old.scope}, and an update of "
+            "a static topic must keep the scope and not lower the epoch; run the command again, so that it reads the current mapping",
+        )
     hosted = {} if old is None else dict(old.hosted_queues)
     for number, parts in new.hosted_queues.items():
         if not 0 <= number < new.total_queues or not _in_order(parts):
-            raise refused(new, f"queue {number} needs an id below totalQueues, and parts with startOffset 0 and rising gen and logicOffset")
+            raise refused(
+                new,
+                f"queue {number} needs an id below totalQueues, and parts (its items in hostedQueues) with startOffset 0 and rising gen "
+                "and logicOffset",
+            )
         if old is not None and not force and number in hosted:
             parts = _continued(new, number, hosted[number], same_epoch=new.epoch == old.epoch)
         hosted[number] = parts
@@ -133,10 +141,14 @@ def _continued(new: QueueMapping, number: int, before: list[Part], *, same_epoch
         old = known.get(part.gen, part)
         moved = old.logic_offset != part.logic_offset and -1 not in (old.logic_offset, part.logic_offset)
         if moved or (old.bname, old.queue_id) != (part.bname, part.queue_id):
-            raise refused(new, f"it changes the part with gen {part.gen} of queue {number}; add a part instead")
+            raise refused(
+                new,
+                f"it changes the part with gen {part.gen} of queue {number}, but an existing item of hostedQueues must keep its bname, "
+                "queueId and logicOffset; add a part instead",
+            )
         parts.append(replace(part, logic_offset=max(old.logic_offset, part.logic_offset)))
     if before and (parts[-1].gen < before[-1].gen or (same_epoch and parts[-1].gen != before[-1].gen)):
-        raise refused(new, f"another leader of queue {number} needs a higher gen and a higher epoch")
+        raise refused(new, f"another leader of queue {number} needs a higher gen and a higher epoch than this broker's current mapping has")
     return parts
 
 

@@ -42,8 +42,8 @@ class OffsetQuota:
                 self._room = self.count_max - count_all()
                 if self._room < wanted and self._refusals == 1:
                     logger.error(
-                        "there is no room for more consumer offsets: new consumer groups cannot save their progress. Delete groups and "
-                        "topics that are unused, or restart the broker"
+                        "there is no room for more consumer offsets: new consumer groups cannot save their progress. The broker limits "
+                        "how many offsets are added after its start, so delete groups and topics that are unused, or restart the broker"
                     )
             if self._room < wanted:
                 return False

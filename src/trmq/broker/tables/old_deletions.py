@@ -27,7 +27,8 @@ def unnoted_deletions(store: Store, topics: TopicTable, is_stopping: Callable[[]
     if not topics.version.counter:  # a slave that has never copied its master's table
         return []
     logger.info(
-        "this data directory has format 1: its log of %d MB is read once, to find deleted topics", (store.max_phy - store.min_phy) >> 20
+        "this data directory has format 1, from an earlier release: its log of %d MB is read once, to find deleted topics",
+        (store.max_phy - store.min_phy) >> 20,
     )
     last_ms: dict[str, int] = {}
     pace = Pace()

@@ -107,7 +107,11 @@ class UpdateTable(Table):
         """
         keys = [key for key in self._group_keys() if not self._holds(key)]
         if values := {key: self._text(key) for key in keys}:
-            logger.info("this master's values are now the settings of its whole broker group: %s", as_words(values))
+            logger.info(
+                "this master's values are now the settings of its whole broker group, because its configuration was edited after an "
+                "admin command had set them: %s",
+                as_words(values),
+            )
             self.set_for_group(values)
 
     # --- a slave
@@ -118,7 +122,12 @@ class UpdateTable(Table):
         if known is not None and (known.value, known.stamp) == (value, stamp):
             return
         if not _is_valid(key, value):  # the master runs a newer release
-            logger.warning("the broker group's setting %.60s=%.60r is ignored: upgrade this broker to its master's release", key, value)
+            logger.warning(
+                "the broker group's setting %.60s=%.60r is ignored, because this release does not know the setting or its value: upgrade "
+                "this broker to its master's release",
+                key,
+                value,
+            )
             return
         logger.info("%s=%s was set for the whole broker group, and is now in effect at this broker", key, value)
         self.table[key] = Update(value, *configured(self._loaded, key), stamp)
@@ -131,7 +140,12 @@ class UpdateTable(Table):
         except ConfigError:
             raise RemoteProtocolError("the master's settings have an unknown form") from None
         for key in [key for key in self._group_keys() if key not in theirs]:  # a failover has undone the change
-            logger.warning("%s=%s is dropped, because the master does not have this setting", key, self.table.pop(key).value)
+            logger.warning(
+                "%s=%s is dropped: an admin command had set it for the broker group, but the present master does not have that change; "
+                "this broker uses the value of its own configuration again, so repeat the command if you still want the change",
+                key,
+                self.table.pop(key).value,
+            )
             self._announce([key])
         for key, update in theirs.items():
             self.take(key, update.value, update.stamp)

@@ -179,7 +179,11 @@ async def test_a_group_that_is_refused_takes_no_other_one_with_it(autojump_clock
         groups = [data(("T", 1), ("U", 1), ("V", 1), group="large"), data(("T", 1), group="small")]
         beat = HeartbeatData(client_id="c", consumer_data_set=groups, producer_data_set=[ProducerData("p")])
         answer = await client.ask(RequestCode.HEART_BEAT, None, encode_body(beat))
-        assert (answer.code, answer.remark) == (ResponseCode.SYSTEM_BUSY, "group large: there is no room for so many topics and tags")
+        assert answer.code == ResponseCode.SYSTEM_BUSY
+        assert answer.remark == (
+            "group large: there is no room for so many topics and tags: the broker limits the subscriptions of each consumer group, and of "
+            "all together; subscribe to fewer"
+        )
         assert (list(lab.broker.clients.consumers), list(lab.broker.clients.producers)) == (["small"], ["p"])
 
 

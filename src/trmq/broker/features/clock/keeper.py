@@ -230,7 +230,8 @@ class ClockKeeper(Feature):
             return
         if is_long:
             logger.warning(
-                "this machine's clock says that the broker group was down for %d s: delayed and scheduled messages will count that time %s",
+                "this machine's clock says that the broker group was down for %d s: that clock may be wrong, so delayed and scheduled "
+                "messages will count that time %s",
                 outage_ms // 1000,
                 until,
             )

@@ -121,7 +121,9 @@ class Snapshots:
     def _take_seal(self, phy: int, size: int) -> None:
         if (record := self.record(phy, size)) is None:
             logger.error(
-                "a snapshot of a compaction queue is lost, because its last record, at log offset %d, was damaged and given up", phy
+                "a snapshot of a compaction queue is lost, because its last record, at log offset %d, was damaged and given up "
+                "(discarded by an operator)",
+                phy,
             )
             return
         seal = msgspec.json.decode(decode_record(record).body, type=Seal)

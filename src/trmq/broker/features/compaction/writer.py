@@ -110,7 +110,10 @@ class SnapshotWriter:
         covered = 0 if former is None else former.end
         start = max(covered, index.min_offset)
         if start > covered:
-            sentence = "compaction queue %d of topic %s lacks the offsets %d to %d: this broker's log began after them"
+            sentence = (
+                "compaction queue %d of topic %s lacks the offsets %d to %d: this broker's log began after them, so consumers cannot "
+                "read these messages at this broker"
+            )
             logger.error(sentence, self._queue.queue_id, self._queue.topic, covered, start - 1)
         end = await self._find_newest(start, index.max_offset)
         await self._each_chunk(former, self._measure)
@@ -123,7 +126,10 @@ class SnapshotWriter:
         while offset < end and len(self._newest) < KEYS_MAX:
             for record in await self._read(range(offset, min(end, offset + UNITS_A_STEP))):
                 if record is None:
-                    sentence = "message %d in compaction queue %d of topic %s was damaged and given up, so no snapshot has it"
+                    sentence = (
+                        "message %d in compaction queue %d of topic %s was damaged and given up (discarded by an operator), so the "
+                        "compacted queue lacks it"
+                    )
                     logger.error(sentence, offset, self._queue.queue_id, self._queue.topic)
                 elif (key := _key(record)) is not None:
                     self._newest.pop(key, None)

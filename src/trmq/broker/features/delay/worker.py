@@ -276,7 +276,11 @@ class DelayWorker:
             except MessageIllegal as error:
                 logger.error("the delayed message at log offset %d cannot be delivered, and is dropped: %s", unit.phy, error)
         elif unit.phy >= self._store.min_phy:  # retention reports the records that it has deleted
-            logger.error("the delayed message at log offset %d was damaged and given up, or cannot be decoded, and is dropped", unit.phy)
+            logger.error(
+                "the delayed message at log offset %d was damaged and given up (discarded by an operator), or cannot be decoded, and is "
+                "dropped: it is never delivered",
+                unit.phy,
+            )
 
     def _note_progress(self) -> None:
         self._moved.set()

@@ -163,7 +163,10 @@ class LiteTopics(Feature):
         if (complaint := check_lite_topic(name)) is not None:
             raise MessageIllegal(complaint)
         if not self.broker.put_hooks.properties.isdisjoint(request.properties) or request.sys_flag & TRANSACTION_MASK:
-            raise MessageIllegal(f"a message with {LITE_TOPIC} cannot be delayed or transactional: remove one of the two")
+            raise MessageIllegal(
+                f"a message with {LITE_TOPIC} cannot be delayed or transactional: remove that property, or send it without a delay or a "
+                "transaction"
+            )
         self.check()
         head = self.index.head(request.topic, name, unsettled=True)
         offset, since = (0, self.store.log.next_phy) if head is None else (head.offset + 1, head.since)

@@ -188,7 +188,14 @@ class DeadLetters:
         """Log that a dead letter has failed, and extend the lease by `UNUSABLE_PAUSE_S`. When it ends, the dead letter is tried again."""
         progress, offset, lease = exhausted
         group, topic, queue_id = progress.place
-        logger.error("message %d in queue %d of %s cannot become a dead letter of %s now: %s", offset, queue_id, topic, group, error)
+        logger.error(
+            "message %d in queue %d of %s cannot become a dead letter of %s now, so the broker tries again later: %s",
+            offset,
+            queue_id,
+            topic,
+            group,
+            error,
+        )
         if self._has_same_lease(exhausted):
             extended = msgspec.structs.replace(lease, until=trio.current_time() + UNUSABLE_PAUSE_S)
             self._states.table.lend(progress, (offset,), extended)

@@ -64,7 +64,10 @@ class Resends:
         broker = self._broker
         place = Place(group, real_topic(origin, group, RETRY_V2), 0)
         if len(place.topic) > RETRY_TOPIC_BYTES_MAX:
-            raise MessageIllegal(f"the names of group {group} and topic {origin} are too long for one retry topic: resend to the topic")
+            raise MessageIllegal(
+                f"the names of group {group} and topic {origin} are too long for one retry topic: resend the message to that topic "
+                "itself, not to the group's retry topic"
+            )
         if broker.topics.full and place.topic not in broker.topics:
             raise RemoteProtocolError(
                 f"the topic {place.topic} cannot be created, because the broker has reached autoCreateTopicMax: delete unused topics, or "
@@ -75,7 +78,10 @@ class Resends:
         if broker.offsets.query(*place) is None:  # earlier messages there are those of a deleted group with this name
             self._note([Span(place, start, start, anew=True)])
             if not broker.offsets.commit(*place, start):
-                raise RemoteProtocolError("there is no room for more consumer offsets: delete unused groups", ResponseCode.SYSTEM_BUSY)
+                raise RemoteProtocolError(
+                    "there is no room for more consumer offsets, because the broker limits their number: delete unused groups",
+                    ResponseCode.SYSTEM_BUSY,
+                )
         broker.topics.create(place.topic, 1)
         self._unannounced[place] = None
         self._came.set()

@@ -131,7 +131,13 @@ class Revival:
             try:
                 note = _decode(record.body)
             except msgspec.DecodeError as error:
-                logger.error("record %d in queue %d of %s is neither a pop checkpoint nor an ack: %s", at, queue_id, self._topic, error)
+                logger.error(
+                    "record %d in queue %d of %s is neither a pop checkpoint nor an ack, and is skipped: %s",
+                    at,
+                    queue_id,
+                    self._topic,
+                    error,
+                )
                 continue
             if record.properties.get(TAGS) == "ck":
                 if at < end:  # Apache writes a check point again, with the same key, if it could not copy a message

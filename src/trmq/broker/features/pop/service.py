@@ -109,8 +109,8 @@ class Pops(Feature):
         """Raises `NeedsMaster` on a slave. `what` names the kind of request in the error, in the plural."""
         if self.broker.is_slave:
             remark = (
-                f"this broker is a slave, and {what} wait for the master of {self.broker.config.broker_name}: send the request to the "
-                "master"
+                f"this broker is a slave, and {what} wait for the master of {self.broker.config.broker_name}, which alone serves them: "
+                "send the request to the master"
             )
             raise NeedsMaster(remark, ResponseCode.NO_PERMISSION)
 

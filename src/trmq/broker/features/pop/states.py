@@ -171,7 +171,10 @@ class PopStates:
         Raises `RemoteProtocolError` if the commit is refused.
         """
         if not self._offsets.commit(*place, start):
-            raise RemoteProtocolError("there is no room for more consumer offsets: delete unused groups", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                "there is no room for more consumer offsets, because the broker limits their number: delete unused groups",
+                ResponseCode.SYSTEM_BUSY,
+            )
         self._writer.note([self._start_span(place, start)])
         return self._add(Progress(place, start, queue.number))
 

@@ -205,7 +205,7 @@ class Worker:
         return message
 
     def _lose_record(self, offset: int) -> None:
-        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired, was damaged and given up, or is not a scheduled message")
+        self._lose(f"offset {offset} of {TIMER_TOPIC} has expired, was damaged and discarded by an operator, or is not a scheduled message")
 
     def _lose(self, why: str) -> None:
         """Count a timer that cannot be delivered. Only the 1st, 2nd, 4th, 8th and so on is logged."""

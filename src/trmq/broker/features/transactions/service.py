@@ -218,7 +218,9 @@ class Transactions(Feature):
                 if ledger is None
                 else ("the half message is not yet on the disk or on a slave")
             )
-            raise RemoteProtocolError(f"{why}: try again, or wait for the broker's check", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                f"{why}: try again, or wait until the broker asks the producer for the transaction's outcome", ResponseCode.SYSTEM_BUSY
+            )
 
         async def wait() -> None:
             with trio.move_on_at(until):
@@ -331,7 +333,10 @@ class Transactions(Feature):
     def resume(self, ledger: Ledger, discarded: StoredMessage) -> None:
         """Open a discarded transaction again, unless it is open. Raises `RemoteProtocolError` if it has committed since."""
         if shows_commit(self._store, discarded):
-            raise RemoteProtocolError("the transaction has ended: it was resumed before, and committed", ResponseCode.TRANSACTION_FAILED)
+            raise RemoteProtocolError(
+                "the transaction has ended: it was resumed before, and committed, so it cannot be resumed again",
+                ResponseCode.TRANSACTION_FAILED,
+            )
         if (identity := half.identity(discarded)) not in ledger.copies:
             if ledger.has_changed(identity, self._store.dispatched):  # perhaps by a commit that the key index does not have yet
                 raise RemoteProtocolError(
@@ -543,7 +548,7 @@ class Transactions(Feature):
         self._open_ops()
         try:
             if message is None or REAL_TOPIC not in message.properties:
-                raise MessageIllegal("its record has expired, was damaged and given up, or has no destination topic")
+                raise MessageIllegal("its record has expired, was damaged and discarded by an operator, or has no destination topic")
             if self._deleted.covers(message.properties[REAL_TOPIC], message.phy_offset):
                 self.end(ledger, message, State.ROLLED_BACK)
                 producer = None

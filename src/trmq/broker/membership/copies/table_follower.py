@@ -267,7 +267,7 @@ class TableFollower:
             except DiskFailed:
                 raise
             except (TrmqError, OSError) as error:
-                logger.info("%s was not copied from %s: %s", table.path, self._source.master, error)
+                logger.info("%s was not copied from %s, and this slave will try again: %s", table.path, self._source.master, error)
                 followed.needs_copy = True
                 # One table that cannot be copied must not keep the records from all others. But a table of access rights still holds all
                 # records back, because an old record could give a revoked right back.

@@ -248,7 +248,9 @@ class ControllerSession(ABC):
         # The controller is behind this broker, or has not elected yet (epoch 0). Take no role from that answer.
         if epoch < max(failover.assignment.epoch, failover.position()[0]):
             if epoch:
-                self._complain(f"the controller is in epoch {epoch}, but this broker knows a later one")
+                self._complain(
+                    f"the controller is in epoch {epoch}, but this broker knows a later one, so it accepts no role from the controller"
+                )
         elif is_mine:
             await self._lead(epoch, members, told.alive_ids, asked_at)
         elif epoch:

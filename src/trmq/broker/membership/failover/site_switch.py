@@ -102,14 +102,17 @@ class SiteSwitch:
         voters = self._voters
         voters.check_known(goal)
         if silent := set(goal) - set(voters.roster.members) - voters.callers(trio.current_time()):
-            raise ConfigError(f"the master receives nothing from {min(silent)}: start that broker, or switch to a list without it")
+            raise ConfigError(f"the master receives nothing from {min(silent)}: start that broker, or leave it out of the new voters")
         with trio.move_on_after(ANSWER_S):
             async with self._driver.changing:
                 while rule is not None and not rule.over:
                     if self._driver.advance(voters.roster.members, rule, goal):
                         return
                     await self._driver.next_turn()
-        raise OutcomeUnknown("the switch is not confirmed, and may still take place: repeat it when the voters run and have a master")
+        raise OutcomeUnknown(
+            "the switch to the new voters is not confirmed, and may still take place: repeat the command when the voters run and have a "
+            "master"
+        )
 
     def go_on(self) -> None:
         """Take the next step towards the roster's goal: change the voters, or hand over. Call this in each turn of the vote."""
@@ -171,4 +174,6 @@ class SiteSwitch:
         )
         with trio.move_on_after(ANSWER_S):
             return await self._driver.save_now()
-        raise OutcomeUnknown(f"{self._election.me} has not saved the new voters yet, and may still do so: check its disk, and repeat this")
+        raise OutcomeUnknown(
+            f"{self._election.me} has not saved the new voters yet, and may still do so: check its disk, and repeat the command"
+        )

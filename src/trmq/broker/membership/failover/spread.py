@@ -115,4 +115,4 @@ class Spread:
             try:
                 await hand_over.transfer(self._round, successor, needs_whole_log=True)
             except TrmqError as error:
-                logger.warning("slave %d does not take over as the master: %s", successor, error)
+                logger.warning("slave %d does not take over as the master, so leader balancing has failed this time: %s", successor, error)

@@ -276,13 +276,15 @@ class Succession:
                 await hand_over.transfer(self._round, successor, is_urgent=True, needs_whole_log=True)
                 await trio.sleep(hand_over.ELECTION_S)
             except TrmqError as error:
-                logger.warning("slave %d does not take over as the master: %s", successor, error)
+                logger.warning("the leadership transfer has failed, and slave %d does not take over as the master: %s", successor, error)
             await trio.sleep(COMPARE_S)
 
     def _resign(self) -> None:
         """Give up the role because the disk hangs, without naming a successor. The group then elects again."""
         if not self._rule.over:
-            logger.error("a call to the disk takes more than %g s, so this master lets the group elect again: check its disk", HANGS_S)
+            logger.error(
+                "a call to the disk takes more than %g s, so this master steps down and lets the group elect again: check its disk", HANGS_S
+            )
             self._check.backoff = self._check.backoff.after_move({Ailment.HANGING_DISK})
             self._failover.resign(self._rule)
             self._check.gave_way_for = frozenset({Ailment.HANGING_DISK})

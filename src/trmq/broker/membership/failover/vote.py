@@ -211,7 +211,7 @@ class GroupVote:
         if peers.group == before:
             return
         if me in self._voters.standbys:
-            logger.info("the voters are %s, and %s is a standby", listed, me)
+            logger.info("the voters are %s, and %s is a standby, which copies the log but is not a voter", listed, me)
         elif view.roster.goal or (self._group.standbys and set(view.roster.members) <= self._group.with_standbys.keys()):
             logger.info("the voters are %s", listed)
         elif me not in view.roster.members:
@@ -331,7 +331,8 @@ class GroupVote:
             raise NotNow(f"{election.me} is handing over to {election.transferring} already: try again later")
         if not election.transfer(member, trio.current_time()):
             raise ConfigError(
-                f"{election.me} cannot transfer leadership to {member}: ask the master, and choose another voter of dLegerPeers"
+                f"{election.me} cannot transfer leadership to {member}: only the master can do that, and only to another voter of "
+                "dLegerPeers"
             )
         self._failover.wake.set()
 
@@ -349,7 +350,7 @@ class GroupVote:
         is not finished after `CHANGE_S` or when this master's role ends.
         """
         if len(peers) > LIST_MAX:
-            raise ConfigError(f"the list has more than {LIST_MAX} characters: use shorter host names")
+            raise ConfigError(f"the list of voters has more than {LIST_MAX} characters: use shorter host names")
         wanted = self._group.with_peers(peers)
         rule = self._failover.assignment.rule
         voters = self._voters
@@ -366,8 +367,13 @@ class GroupVote:
                         return
                     await self._sent.wait()
         if behind:
-            raise ConfigError(f"{behind[0]} has not copied the log yet: repeat this when `trmq ha status` shows no lag")
-        raise OutcomeUnknown("the change is not finished, and may still take effect: repeat it when the voters run and have a master")
+            raise ConfigError(
+                f"{behind[0]} has not copied the log yet, so it cannot become a voter: repeat the command when `trmq ha status` shows no "
+                "lag"
+            )
+        raise OutcomeUnknown(
+            "the change of the voters is not finished, and may still take effect: repeat the command when the voters run and have a master"
+        )
 
     def _follow_settings(self) -> None:
         """For the master: move the roster one step towards an edited dLegerPeers, once all voters of that list run with it.

@@ -78,7 +78,10 @@ class Joining:
         conn = await self.client.connection(self.master, timeout=ASK_S)
         if conn is not self._compared:
             if not await self._is_copy():
-                raise CannotFollow(f"the broker at {self.master} is not the master of this slave's log any more")
+                raise CannotFollow(
+                    f"the broker at {self.master} is not the master of this slave's log any more: on a new connection, it did not confirm "
+                    "that this slave's log is a copy of its own"
+                )
             self._compared = conn
         return conn
 
@@ -217,8 +220,8 @@ class Joining:
         if self._opened.store.log.max_phy:
             raise CannotFollow(
                 f"the master with the HA address {ha} cannot be asked whether this slave's log is a copy of its own: nothing answers at "
-                f"{self.master}, and no name server knows it; set namesrvAddr to the master's name servers, or its haListenPort to "
-                "listenPort + 1"
+                f"{self.master}, and no name server knows it; set namesrvAddr to the master's name servers, or set the master's "
+                "haListenPort to its listenPort + 1"
             )
         self.master = ""
         return MasterAddress(parse_address(ha), ha)

@@ -62,7 +62,7 @@ async def give_up_place(opened: OpenStore, repair: LogRepair, request: GiveUp) -
             _check_no_copy(place, refusals)
         return GiveUpReport(outcome=await _give_up(opened, place))
     except Obsolete:
-        raise NotNow("the log has changed meanwhile: repeat the command") from None
+        raise NotNow("the commit log has changed while the command ran: repeat the command") from None
 
 
 async def _loss_at(store: Store, place: Place) -> Loss:

@@ -130,7 +130,8 @@ class LogRepair:
                     await drop_checksums(self._log, start, end)
                     place.start = end
                     logger.warning(
-                        "the log from offset %d to %d is given up, because an operator has given up that damaged part at the broker at %s",
+                        "the log from offset %d to %d is given up, so its messages are lost: it is damaged, and an operator has "
+                        "discarded the same part at the broker at %s",
                         start,
                         end,
                         address,

@@ -52,5 +52,10 @@ async def _retire_if_down(config: BrokerConfig, remoting: RemotingClient, addres
     for code, fields in retirement(name, config.broker_cluster_name):
         if (await ask(code, fields)).code != ResponseCode.SUCCESS:
             return False
-    logger.info("name server %s has retired the broker group %s, which was the former brokerName of this data directory", address, name)
+    logger.info(
+        "name server %s has retired the broker group %s (removed it from its list of broker groups), which was the former brokerName of "
+        "this data directory",
+        address,
+        name,
+    )
     return True

@@ -113,7 +113,7 @@ async def _note_old_deletions(opened: OpenStore) -> bool:
     broker = opened.broker
     deleted = await finished(unnoted_deletions(opened.store, broker.topics, broker.rounds.stopping.is_set))
     for topic in deleted or ():
-        logger.info("topic %s was deleted: its messages stay out of the queues", topic)
+        logger.info("topic %s was deleted: its messages are still in the commit log, but consumers do not get them", topic)
         broker.deleted.note(topic, opened.store.max_phy)
     return deleted is not None
 
@@ -142,8 +142,8 @@ async def _save_delay(opened: OpenStore) -> None:
 def _warn_of_replaced(opened: OpenStore) -> None:
     if replaced := opened.store_service.report.replaced:
         logger.warning(
-            "%d messages are in no queue: after a loss of power Apache's broker gave their queue offsets out again, and the later messages "
-            "now have these offsets",
+            "%d messages are in no queue, so consumers do not get them: after a loss of power Apache's broker gave their queue offsets "
+            "out again, and the later messages now have these offsets",
             replaced,
         )
 

@@ -191,18 +191,20 @@ def checked_resource(text: str | None) -> str:
 def checked_entry(info: PolicyEntryInfo, policy_type: str | None) -> Entry:
     """Build an entry from that of a request. Raises `RemoteProtocolError` naming the field that is wrong."""
     if not 0 < len(info.actions) <= len(ACTIONS):
-        raise invalid(f"actions has {len(info.actions)} items: give some of {', '.join(ACTIONS)}")
+        raise invalid(f"actions has {len(info.actions)} items: give 1 to {len(ACTIONS)} of {', '.join(ACTIONS)}")
     if len(info.source_ips) > SOURCE_IPS_MAX:
         raise invalid(f"sourceIps has more than {SOURCE_IPS_MAX} items: use networks, such as 10.0.0.0/8")
     for text in info.source_ips:
         try:
             _network(text[:100])
         except ValueError:
-            raise invalid(f"sourceIps has {text[:50]!r}: give addresses or networks, such as 10.0.0.0/8") from None
+            raise invalid(f"sourceIps has {text[:50]!r}, which is not valid: give addresses or networks, such as 10.0.0.0/8") from None
     actions = tuple(one_of(ACTIONS, action, "an action") for action in info.actions)
     allows = one_of(("Allow", "Deny"), info.decision, "decision") == "Allow"
     resource = checked_resource(info.resource)
     for prefix, instead in NEVER_ASKED.items():
         if not allows and resource.startswith(prefix):
-            raise invalid(f"a Deny on {resource[:40]} would deny nothing: deny {instead}")
+            raise invalid(
+                f"a Deny on {resource[:40]} would deny nothing, because no request is checked against that resource: deny {instead}"
+            )
     return Entry(resource, actions, allows, tuple(text[:100] for text in info.source_ips), is_default_type(policy_type))

@@ -58,7 +58,10 @@ GROUP_WEIGHT_MAX = 60_000
 
 GROUP_TOPICS_MAX = 5_000
 """The most topics of one group. Registering them takes one step of about 10 ms."""
-NO_ROOM = "there is no room for so many topics and tags"
+NO_ROOM = (
+    "there is no room for so many topics and tags: the broker limits the subscriptions of each consumer group, and of all together; "
+    "subscribe to fewer"
+)
 
 ASKED_BYTES_MAX = 64 << 20
 """The memory limit for all unanswered requests of the broker to its clients."""
@@ -330,9 +333,14 @@ class Clients(Generic[C]):
         counts = 1 + (len(member.client_id) + len(entry[1])) // CHARS_A_MEMBER
         if more := counts - groups.get(entry, 0):
             if entry not in groups and len(groups) >= GROUPS_MAX:
-                raise RemoteProtocolError(f"a client may be in {GROUPS_MAX} groups at most", ResponseCode.INVALID_PARAMETER)
+                raise RemoteProtocolError(
+                    f"a client may be in {GROUPS_MAX} groups at most, producer and consumer groups together", ResponseCode.INVALID_PARAMETER
+                )
             if self.member_count + more > MEMBERS_MAX:
-                raise RemoteProtocolError(f"all groups together have {MEMBERS_MAX} members, the limit", ResponseCode.SYSTEM_BUSY)
+                raise RemoteProtocolError(
+                    f"all groups together have {MEMBERS_MAX} members, the limit of one broker: stop unused producers or consumers",
+                    ResponseCode.SYSTEM_BUSY,
+                )
             self.member_count += more
             groups[entry] = counts
             self._groups[member.conn] = groups

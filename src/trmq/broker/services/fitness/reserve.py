@@ -81,7 +81,7 @@ class Reserve:
                 if self._rounds.closes_store:
                     raise
                 if not told:
-                    logger.warning("the change of the role waits, because the broker %s", error)
+                    logger.warning("the change of this broker's role (master or slave) waits, because the broker %s", error)
                 told = True
             await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
 

@@ -235,5 +235,9 @@ def _changes(decoder: ChangeDecoder, body: bytes | None, phy: int) -> list[Chang
     try:
         return [] if body is None else decoder.decode(body)
     except msgspec.DecodeError as error:
-        logger.error("the changes of topics, groups or offsets at log offset %d have an unknown form, and are left out: %s", phy, error)
+        logger.error(
+            "the changes of topics, groups or offsets at log offset %d have an unknown form, so this broker does not apply them: %s",
+            phy,
+            error,
+        )
         return []
