@@ -121,9 +121,9 @@ def decode_record(
         raise CorruptRecord(f"{len(view)} bytes are too few for a record")
     size, magic = _PREFIX.unpack_from(view)
     if magic not in (MAGIC_V1, MAGIC_V2):
-        raise CorruptRecord(f"magic {magic:#010x} is not a message's magic")
+        raise CorruptRecord(f"magic {magic:#010x} is not a message's magic number, so no record begins here")
     if size < FIXED_SIZE or size > len(view):
-        raise CorruptRecord(f"record size {size} with {len(view)} bytes available")
+        raise CorruptRecord(f"record size {size} with {len(view)} bytes available: the record is damaged or incomplete")
     hosts = view[SYS_FLAG_AT + 3]
     head = HEADS[hosts & BORN_HOST_V6 != 0, hosts & STORE_HOST_V6 != 0]
     if size < head.size:
@@ -134,14 +134,16 @@ def decode_record(
     topic_len_size = 2 if magic == MAGIC_V2 else 1
     topic_at = body_at + body_size + topic_len_size
     if body_size < 0 or topic_at > size:
-        raise CorruptRecord(f"body length {body_size} does not fit a record of {size}")
+        raise CorruptRecord(f"body length {body_size} does not fit a record of {size} bytes")
     (topic_size,) = _LENGTH[topic_len_size](view, topic_at - topic_len_size)
     properties_at = topic_at + topic_size + 2
     if topic_size < 0 or properties_at > size:
-        raise CorruptRecord(f"topic length {topic_size} does not fit a record of {size}")
+        raise CorruptRecord(f"topic length {topic_size} does not fit a record of {size} bytes")
     (properties_size,) = _LENGTH[2](view, properties_at - 2)
     if properties_size < 0 or properties_at + properties_size != size:
-        raise CorruptRecord(f"the parts add up to {properties_at + properties_size}, not to the record size {size}")
+        raise CorruptRecord(
+            f"the record is damaged: the parts add up to {properties_at + properties_size} bytes, not to the record size {size}"
+        )
     body = view[body_at : body_at + body_size].tobytes()
     if check_crc and zlib.crc32(body) & CRC_MASK != crc:
         raise CorruptRecord("the body does not match its CRC")

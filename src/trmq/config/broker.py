@@ -462,7 +462,7 @@ class BrokerConfig(MachineConfig):
         if inside == "." or inside.startswith(".."):
             raise ConfigError(
                 f"storePathCommitLog={self.store_path_commit_log} must be a directory inside storePathRootDir={self.store_path_root_dir}; "
-                "to keep it on another disk, make it a symbolic link there"
+                "to keep it on another disk, make that directory a symbolic link to the other disk"
             )
         return inside
 

@@ -67,7 +67,7 @@ UNSUPPORTED: dict[str, UnsupportedKey] = {
     "messageStorePlugIn": UnsupportedKey(("",), "store plug-ins are Java classes"),
     "enableConsumeQueueExt": UnsupportedKey(("false",), "extended consume-queue units are not written"),
     "enableLmqQuota": UnsupportedKey(("false",), "the number of lite topics has no limit"),
-    "enableBatchPush": UnsupportedKey(("false",), "it is a setting of DLedger, which is not supported"),
+    "enableBatchPush": UnsupportedKey(("false",), "it is a setting of Apache's DLedger, which trmq does not have"),
     "readUnCommitted": UnsupportedKey(("false",), "consumers read confirmed messages only"),
     "enabledAppendPropCRC": UnsupportedKey(("false",), "the checksum property is not written"),
     "forceVerifyPropCRC": UnsupportedKey(("false",), "the checksum property is not verified"),

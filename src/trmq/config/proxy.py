@@ -64,7 +64,8 @@ class ProxyConfig(AccessConfig):
         """
         if self.proxy_on_each_machine and self.remoting_access_addr:
             raise ConfigError(
-                "with proxyOnEachMachine, routes contain the brokers' machines: remove either proxyOnEachMachine or --advertise"
+                "with proxyOnEachMachine, routes contain the brokers' machines, so they cannot contain the address of "
+                "--advertise (remotingAccessAddr): remove either proxyOnEachMachine or --advertise"
             )
         if not self.proxy_beside_application:
             return

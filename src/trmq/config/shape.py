@@ -45,9 +45,11 @@ class ClusterShape:
         if self.mode != "manual" and (self.role != "sync_master" or self.slaves < (2 if self.mode == "raft" else 1)):
             raise ConfigError(f"--mode {self.mode}: leave out --role, and give --slaves {2 if self.mode == 'raft' else 1} or more")
         if not 0 <= self.standbys <= SLAVES_MAX or (self.standbys and self.mode != "raft"):
-            raise ConfigError(f"--standbys {self.standbys}: give 0 to {SLAVES_MAX}, and --mode raft")
+            raise ConfigError(f"--standbys {self.standbys}: give 0 to {SLAVES_MAX}; more than 0 needs --mode raft")
         if self.role == "sync_master" and self.slaves == 0:
-            raise ConfigError("--slaves 0: a sync_master waits for a slave with every message: add one, or use --role async_master")
+            raise ConfigError(
+                "--slaves 0: a sync_master waits for a slave with every message: give --slaves 1 or more, or use --role async_master"
+            )
 
     def members(self) -> Iterator[tuple[str, int]]:
         """(broker name, broker id) of every broker, group by group, masters first and standbys last."""

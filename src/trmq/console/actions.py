@@ -105,7 +105,7 @@ async def reset(picture: Picture, mq: Client, asked: Reset) -> View:
     if not asked.confirm:
         return _totals(await changes.preview_moves(mq, asked.group, asked.topic, await _targets(mq, asked)))
     if not asked.moves:
-        raise ConfigError("a reset is confirmed with the rows of its preview: give them as `moves`")
+        raise ConfigError("the request confirms an offset reset, but has no `moves`: request a preview first, and send its rows as `moves`")
     planned = {MessageQueue(asked.topic, move.broker, move.queue): (move.current, move.target) for move in asked.moves}
     return _totals(await changes.move_offsets(mq, asked.group, asked.topic, planned))
 
@@ -119,7 +119,10 @@ async def _check_brokers(picture: Picture, mq: Client, topic: str) -> None:
     for name, address in (await changes.masters_of(mq, topic)).items():
         is_known = address in picture.moving_single_queues
         if not is_known and not moves_single_queues(await mq.admin.broker_runtime(address), await mq.admin.broker_config(address)):
-            raise ConfigError(f"broker {name} cannot move single queues: set useServerSideResetOffset=true, or use `trmq group reset`")
+            raise ConfigError(
+                f"broker {name} cannot reset the offset of a single queue, which the console needs: "
+                "set useServerSideResetOffset=true on that broker, or use `trmq group reset`"
+            )
 
 
 def _totals(moves: list[View]) -> View:

@@ -295,7 +295,7 @@ def _token(request: Request) -> str:
 
 def _name(request: Request) -> str:
     if not 0 < len(name := request.query_params.get("name", "")) <= 255:
-        raise HTTPException(400, "give a name of 1 to 255 characters")
+        raise HTTPException(400, "the query parameter `name` is missing or too long: give a name of 1 to 255 characters")
     return name
 
 

@@ -225,7 +225,11 @@ class Access:
                 if self.application is None or not is_not_accepted(error):
                     raise
                 refusals.append(error)
-            raise ConnectionLost(f"broker {address} does not have the users yet: run `trmq cluster add`", definite=True)
+            raise ConnectionLost(
+                f"broker {address} does not have the users yet, so it cannot authenticate clients: "
+                "run `trmq cluster add` to copy the cluster's users to its broker group",
+                definite=True,
+            )
 
         try:
             return await ask_first(brokers, ask, head_start=SOON / 2)
@@ -278,7 +282,11 @@ class Access:
         self._take(groups.values())
         self._drop_fenced()
         if not self._brokers:
-            raise ConnectionLost(f"no broker of {cluster} can tell the proxy its users: check the proxy's --cluster", definite=True)
+            raise ConnectionLost(
+                f"no broker of {cluster} can tell the proxy its users, "
+                "because the name servers list no usable broker of that cluster: check the proxy's --cluster",
+                definite=True,
+            )
         return self._brokers
 
     async def _ask_one(self, code: int, fields: dict[str, str], address: str) -> Command:
@@ -293,6 +301,12 @@ class Access:
         if answer.code != ResponseCode.SUCCESS:
             # The broker is stopping or handing over. Any other broker has the users too.
             if isinstance(refusal_of(answer), NotTheMaster):
-                raise ConnectionLost(f"broker {address} cannot tell the proxy its users now: {answer.remark}", definite=True)
-            raise RemoteRefused(ResponseCode.SYSTEM_ERROR, f"broker {address} does not tell the proxy its users: {answer.remark}")
+                raise ConnectionLost(
+                    f"broker {address} cannot tell the proxy its users now, which the proxy needs to check clients: {answer.remark}",
+                    definite=True,
+                )
+            raise RemoteRefused(
+                ResponseCode.SYSTEM_ERROR,
+                f"broker {address} has refused the proxy's request for its users, which the proxy needs to check clients: {answer.remark}",
+            )
         return answer

@@ -189,7 +189,9 @@ class BrokerRequests:
         if telemetry is None:
             return encode_response(command, ResponseCode.SYSTEM_ERROR, {ASK_ANOTHER: "true"}, remark=NO_STREAM)
         if not (found := decode_received(command.body, broker, Received)):
-            raise RemoteProtocolError("the request has no message: send one in its body", ResponseCode.SYSTEM_ERROR)
+            raise RemoteProtocolError(
+                "the request has no message for the client to consume directly: send one in its body", ResponseCode.SYSTEM_ERROR
+            )
         asked = pb.TelemetryCommand(status=OK)
         began = trio.current_time()
         asked.verify_message_command.nonce = nonce = next(self._nonces)
@@ -201,7 +203,10 @@ class BrokerRequests:
             )
             raise RemoteProtocolError(remark, ResponseCode.CONSUME_MSG_TIMEOUT)
         if (result := _RESULTS.get(answer.status.code)) is None:
-            remark = f"the client accepts no direct delivery (code {answer.status.code}): choose a push consumer for Java, C# or C++"
+            remark = (
+                f"the client accepts no direct delivery of a message by an admin command (code {answer.status.code}): "
+                "choose a push consumer for Java, C# or C++"
+            )
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
         spent_ms = int((trio.current_time() - began) * 1000)
         body = encode_body(ConsumeMessageDirectlyResult(result, self.orderly, spent_time_mills=spent_ms))

@@ -361,7 +361,7 @@ class Channel:
         if self.closed:
             return
         if not self._has_settings:
-            self.close_soon("it has not spoken, and this endpoint is stopping", logging.DEBUG)
+            self.close_soon("the client has not begun HTTP/2 yet, and this endpoint is stopping", logging.DEBUG)
             return
         with suppress(ngh2.NGH2Error):
             self._h2.send_goaway()

@@ -294,7 +294,11 @@ class Leases:
         `asked_with` is the receipt in the client's call, if there is one.
         """
         if not (yield from self._is_stored(caller, message_id, lease)):
-            raise Refused(Code.INVALID_RECEIPT_HANDLE, f"the receipt handle is not that of message {message_id[:80]}: receive it again")
+            raise Refused(
+                Code.INVALID_RECEIPT_HANDLE,
+                f"the receipt handle is not that of message {message_id[:80]}, so the message was not moved to the dead-letter queue: "
+                "receive it again",
+            )
         # The request for the copy carries no receipt. So a client whose lease has ended could make a dead letter of a message that
         # another consumer has now. The change fails for such a receipt, and else keeps the lease for the two requests below.
         yield from self.change(caller, LEASE_MS, False, lease)

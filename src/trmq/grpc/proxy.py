@@ -89,7 +89,10 @@ class Proxy:
         if not config.namesrv_addr:
             raise ConfigError("the gRPC port finds the brokers through their name servers: give --namesrv")
         if config.signature_nonce_required:
-            raise ConfigError("the signature of a gRPC client has no nonce: leave out signatureNonceRequired, or the gRPC port")
+            raise ConfigError(
+                "signatureNonceRequired=true would refuse all gRPC clients, because the signature of a gRPC client has no nonce: "
+                "leave out signatureNonceRequired, or the gRPC port"
+            )
         config.check_place(is_on_loopback=is_loopback(config.bind_address))
         self._host = host
         self._config = config

@@ -279,7 +279,11 @@ class Service:
             if not 0 < len(key[1]) <= CLIENT_ID_BYTES_MAX:
                 raise Refused(Code.CLIENT_ID_REQUIRED, f"the header x-mq-client-id must have 1 to {CLIENT_ID_BYTES_MAX} bytes")
             if len(self.sessions) >= self._sessions_max:
-                raise Refused(Code.TOO_MANY_REQUESTS, f"there are {self._sessions_max} gRPC clients: raise connectionsMax and ulimit -n")
+                raise Refused(
+                    Code.TOO_MANY_REQUESTS,
+                    f"there are {self._sessions_max} gRPC clients, which is this proxy's limit, so it refuses new ones: "
+                    "raise connectionsMax and ulimit -n",
+                )
             session = self.sessions[key] = ClientSession(self._shared, call, user.name)
             self._shared.instance.nursery.start_soon(self._keep, key)
         session.heard = call.channel.now

@@ -330,7 +330,7 @@ class Store(StoreReader):
         if self.closed:
             raise LogError("the message store is closed")
         if self.follows:
-            raise LogError("the message store copies another broker's log and accepts no messages")
+            raise LogError("the message store copies another broker's log and accepts no messages: send to the master")
         if self.refuse_writes is not None:
             raise DiskFull(self.refuse_writes)
         # An elected master hands over, and its successor must catch up with the whole log. Or it commits a topic's deletion, and all

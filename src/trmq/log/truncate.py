@@ -88,5 +88,5 @@ async def next_piece(disk: Disk, log: CommitLog, position: int, end: int) -> byt
 def _piece(log: CommitLog, position: int, end: int) -> bytes:
     segment = log.segment_at(position)
     if segment is None:
-        raise OffsetOutOfRange(f"retention has removed the log at {position}")
+        raise OffsetOutOfRange(f"retention has removed the log at {position} before that part could be read")
     return bytes(segment.file.read_at(position - segment.base, min(end, segment.end, position + COPY_BYTES) - position))

@@ -120,7 +120,10 @@ class UnitGatherer:
         """Check the blank at `view[at:]`, which closes the segment, and return the position after it."""
         room = segment.end - base - at
         if len(view) - at < BLANK.size or BLANK.unpack_from(view, at) != (room, MAGIC_BLANK):
-            raise CorruptRecord(f"{segment.path}: neither a record nor the blank that closes the segment at log offset {base + at}")
+            raise CorruptRecord(
+                f"{segment.path}: "
+                f"the data copied to log offset {base + at} is neither a record nor the blank (end marker) that closes the segment"
+            )
         return segment.end - base
 
     def _gather(self, record: Scanned, keyed: list[Indexed]) -> None:

@@ -50,7 +50,7 @@ class Folders:
                 if error.errno in (errno.EMFILE, errno.ENFILE):  # no sync was tried, so it is safe to wait and retry
                     time.sleep(DESCRIPTOR_WAIT_S)
                     continue
-                raise DiskFailed(f"cannot make the names in {full} durable: {error.strerror}") from error
+                raise DiskFailed(f"cannot make the names in {full} durable (fsync of the directory): {error.strerror}") from error
             if full not in self.unsynced:
                 return
             self.unsynced.discard(full)

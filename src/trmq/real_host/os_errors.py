@@ -41,7 +41,7 @@ def raise_translated(error: OSError, what: str, root: str) -> NoReturn:
         stands = "a file stands where a directory must be" if code == errno.ENOTDIR else "a directory stands where a file must be"
         raise ConfigError(f"cannot {what}: {stands}; move it away, or set storePathRootDir to another directory") from error
     if code in (errno.EMFILE, errno.ENFILE):
-        raise TooManyFiles(f"cannot {what}: too many open files; raise the limit (ulimit -n), now {raise_file_limit()}") from error
+        raise TooManyFiles(f"cannot {what}: too many open files; raise the limit (ulimit -n), which is now {raise_file_limit()}") from error
     raise error
 
 

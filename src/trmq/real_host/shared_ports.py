@@ -88,7 +88,7 @@ class SharedPorts:
                 await port.serve(channel, worker)
             elif not self._has_warned:
                 self._has_warned = True
-                logger.warning("file descriptors are short, so some ports get only one worker: raise the limit (ulimit -n)")
+                logger.warning("too few file descriptors are free, so some ports get only one worker process: raise the limit (ulimit -n)")
 
     async def _open(self, address: Address, key: str, nursery: trio.Nursery) -> _Port:
         """Return the port for this request, and open it if necessary. Raises `ConfigError`."""

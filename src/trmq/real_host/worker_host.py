@@ -46,7 +46,10 @@ class WorkerHost(RealHost):
                 listener = _WorkerListener(channel, self.descriptors, (answer[0], answer[1]))
                 on_failure.pop_all()
         except OSError as error:
-            raise ConfigError(f"the supervisor has not opened port {address[1]} ({error.strerror}): see whether it still runs") from error
+            raise ConfigError(
+                f"the supervisor (this worker's parent process) has not opened port {address[1]} ({error.strerror}): "
+                "check whether the supervisor still runs"
+            ) from error
         return [listener]
 
     def bound(self, listener: trio.abc.Listener[Any]) -> Address:

@@ -65,7 +65,7 @@ def check_tls(config: BrokerConfig) -> None:
         log.warning("TLS ends at this proxy, and the requests go on to the brokers in plain text: set tls.enable=true to encrypt them")
     elif config.tls_client_cert_path and config.tls_client_auth == "none":
         problem = "with remotingTlsEndsAtProxy, clients without a certificate would reach the brokers with this proxy's certificate"
-        raise ConfigError(f"{problem}: set tls.server.need.client.auth=require, or optional to allow that")
+        raise ConfigError(f"{problem}: set tls.server.need.client.auth=require to refuse such clients, or to optional to allow them")
 
 
 class Links:
@@ -229,7 +229,11 @@ class Links:
             with destination.while_copying():
                 # The master's port leads to a slave. Apache's slave must get no pops, and the proxy cannot see them inside TLS.
                 if destination.is_stand_in and not await self._stand_ins.takes_pops(address):
-                    destination.warn("pops", f"TLS hides the client's pops, which the slave {address} may skip: set remotingTlsEndsAtProxy")
+                    destination.warn(
+                        "pops",
+                        f"it leads to the slave {address}, which may skip messages if it serves pops, "
+                        "and TLS hides the client's pops from the proxy: set remotingTlsEndsAtProxy",
+                    )
                     return
                 await self._check_master(destination.group, address)
                 await broker.send_all(first)
@@ -261,5 +265,8 @@ class Links:
         link.peer, link.local, first = await read_proxy_header(self._host, link.stream, self._config.proxy_protocol_trusted)
         first = first or bytes(await link.stream.receive_some(FIRST_READ_BYTES))
         if first and parse_header(first) != Header(0):
-            raise BadHeader("list the balancer's address in this proxy's proxyProtocolTrustedAddresses, or switch the header off there")
+            raise BadHeader(
+                "this proxy does not expect the header: list the balancer's address in this proxy's proxyProtocolTrustedAddresses, "
+                "or switch the header off at the load balancer"
+            )
         return first

@@ -39,7 +39,8 @@ AWAIT_RECORD_S = 0.5
 OLD_ROUTES_S = 2 * client_times.NEXT_ROUTE_S
 """No client has an older route, even if it has missed a poll."""
 HELD_BACK = (
-    "broker group %s has no ports at this proxy yet, because clients may still look for %s at number %d: "
+    "broker group %s has no ports at this proxy yet, "
+    "because clients may still look for %s at number %d (a group's number selects its ports): "
     "wait until %s has had other ports for a while, or give %s an unused number"
 )
 
@@ -145,7 +146,8 @@ class Numbering:
         """Set the groups that wait for another proxy's record, and warn of each new one."""
         for name in sorted(groups - self._unnumbered):
             log.warning(
-                "broker group %s has no ports at this proxy yet, because the name servers check users: run one proxy with "
+                "broker group %s has no ports at this proxy yet, because the name servers check users and this proxy may not "
+                "record the group's number, which selects its ports: run one proxy with "
                 "innerClientAuthenticationCredentials, or give the group a free number with `mqadmin updateKvConfig -s %s -k %s -v NUMBER`",
                 name,
                 PROXY_GROUPS,

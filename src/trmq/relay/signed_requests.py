@@ -31,7 +31,9 @@ from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED, SIGNATURE, STAMP
 
 UNCHANGED_MAX = 8
 """So many requests have connections of their own at a time."""
-NOT_THROUGH_THIS_PROXY = "if the password is the operator's, give the command the addresses of the name servers instead of this proxy's"
+NOT_THROUGH_THIS_PROXY = (
+    "if you sign as the operator (initAuthenticationUser), give the command the addresses of the name servers instead of this proxy's"
+)
 Ask = Callable[[RemotingClient, Command], Awaitable[bytes]]
 
 

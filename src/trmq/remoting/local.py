@@ -125,7 +125,7 @@ class LocalPort(trio.abc.Listener[trio.abc.Stream]):
     def connect(self, client: Address) -> Pipe:
         """Open a connection, and return the client's end. Raises `ConnectionRefusedError` while the port does not listen."""
         if not self.listens:
-            raise ConnectionRefusedError("the broker of this process does not serve now")
+            raise ConnectionRefusedError("the broker of this process does not serve now: it is not listening for connections")
         server = parse_address(self.address())
         near = Pipe(client, server, is_server=False)
         far = Pipe(server, client, is_server=True)

@@ -97,7 +97,8 @@ class BrokerRequests:
         registry = self._registry
         if generation > registry.fencing.generation(name):
             log.warning(
-                "broker group %s has had a forced switch: the routes now contain only its brokers that know of this switch (generation %d)",
+                "broker group %s has had a forced switch (an operator has set new voters): the routes now omit its brokers that "
+                "register with a generation below %d (each forced switch raises the generation)",
                 name,
                 generation,
             )
@@ -233,7 +234,11 @@ class BrokerRequests:
                 return encode_response(command, ResponseCode.SYSTEM_BUSY, remark=refused)
             unknown = self._registry.register_topic(header.topic, found.queue_datas)
             if unknown:
-                log.warning("topic %s was registered for unknown brokers: %s", header.topic, ", ".join(unknown))
+                log.warning(
+                    "topic %s was registered for unknown brokers: %s; its route omits the queues on these brokers",
+                    header.topic,
+                    ", ".join(unknown),
+                )
         return encode_response(command, ResponseCode.SUCCESS)
 
 

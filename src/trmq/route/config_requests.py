@@ -112,7 +112,10 @@ class ConfigRequests:
             self.kv.put(GENERATIONS, name, str(generation))
         except RemoteProtocolError as error:
             log.warning(
-                "a restart would forget the forced switch of %s, because %s: delete unused entries of the KV configuration", name, error
+                "a restart would forget the forced switch of %s (an operator has set new voters), "
+                "and could route clients to the former voters again, because %s: delete unused entries of the KV configuration",
+                name,
+                error,
             )
         self._roster_changed.set()
 
@@ -244,7 +247,11 @@ class ConfigRequests:
 def _require_writable(namespace: str) -> None:
     """Refuse a change of the generations, which only the name server writes. Every client of a proxy can change the KV table."""
     if namespace == GENERATIONS:
-        raise RemoteProtocolError(f"only the name server writes {GENERATIONS}: use `trmq ha retire`", ResponseCode.NO_PERMISSION)
+        raise RemoteProtocolError(
+            f"only the name server writes {GENERATIONS}, the KV namespace that records forced switches (new voters set by an operator): "
+            "to remove a broker group's entry, use `trmq ha retire`",
+            ResponseCode.NO_PERMISSION,
+        )
 
 
 def _inside(folder: str, name: str) -> str:

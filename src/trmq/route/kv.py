@@ -64,11 +64,15 @@ class KeyValues:
     def put(self, namespace: str, key: str, value: str) -> None:
         """Set a key's value. Raises `RemoteProtocolError` if there is no room."""
         if len(namespace) > NAMESPACE_CHARS_MAX:
-            raise RemoteProtocolError(f"a namespace may have at most {NAMESPACE_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER)
+            raise RemoteProtocolError(
+                f"the name of a KV namespace may have at most {NAMESPACE_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER
+            )
         known = self._table.get(namespace, {})
         size = self._size + _size(key, value) - (_size(key, known[key]) if key in known else 0)
         if size > CHARS_MAX or (namespace not in self._table and len(self._table) >= NAMESPACES_MAX):
-            raise RemoteProtocolError("there is no room for more key-value configuration", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                "there is no room for more key-value configuration at this name server: delete unused entries", ResponseCode.SYSTEM_BUSY
+            )
         self._size = size
         self._table.setdefault(namespace, {})[key] = value
 

@@ -62,4 +62,4 @@ async def _notify(client: RemotingClient, address: str, fields: headers.NotifyMi
         try:
             await client.oneway(address, RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE, fields)
         except TrmqError as error:
-            log.info("broker at %s could not be told about its group: %s", address, error)
+            log.info("broker at %s could not be told that the lowest broker id in its broker group has changed: %s", address, error)

@@ -35,7 +35,7 @@ class ProxyTable:
         if entry is None:
             self.forget(conn)
         elif not 0 < entry.port < 65536:
-            raise RemoteProtocolError(f"a proxy cannot have the port {entry.port}")
+            raise RemoteProtocolError(f"a proxy cannot have the port {entry.port}: it must register with a port from 1 to 65535")
         elif conn in self._entries or len(self._entries) < CONNECTIONS_MAX:
             self._entries[conn] = entry, now
 

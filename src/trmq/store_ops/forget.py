@@ -50,7 +50,10 @@ def effect_of(part: str) -> str:
     if part.rpartition("/")[0] in MIXED_FOLDERS and part.endswith(TABLE_ENDINGS):
         return OF_A_TABLE
     known = ", ".join(name for name in EFFECTS if not name.endswith(".json"))
-    raise ConfigError(f"name the parts to forget: {known}, or a JSON file in config/ or trmq/; `trmq store resync` moves the log aside")
+    raise ConfigError(
+        f"name the parts to forget: {known}, or a JSON file in config/ or trmq/; to discard the commit log, "
+        "use `trmq store resync` instead, which moves the log aside"
+    )
 
 
 class ForgetPlan:

@@ -140,7 +140,7 @@ class GiveUpPlan:
         if self.losses and not self._add_missing(key, record.queue_offset):
             raise CorruptRecord(
                 f"topic {record.topic}, queue {record.queue_id} lacks more messages before offset {record.queue_offset} than the damaged "
-                f"places can hold; {NEW_COPY}"
+                f"places can hold, so discarding the damaged records cannot repair the log; {NEW_COPY}"
             )
         count = inner_count(record.sys_flag, record.queue_offset, record.properties) or 1
         self._ends[key] = record.queue_offset + count, record.phy + record.size

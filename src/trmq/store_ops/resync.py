@@ -121,6 +121,7 @@ def check_role(found: ResyncPlan, master_too: bool) -> None:
             "on another broker too"
         )
     raise ConfigError(
-        f"{found.store} was the master ({role}) of broker group {found.role.get('brokerName')} at its last start: as a slave it saves the "
-        "records that the new master lacks and truncates its log by itself; add --master-too to copy everything anyway"
+        f"{found.store} was the master ({role}) of broker group {found.role.get('brokerName')} at its last start, so it is left "
+        "unchanged: when it starts as a slave, it saves the records that the new master lacks and truncates its log by itself; add "
+        "--master-too to copy everything from the new master anyway"
     )

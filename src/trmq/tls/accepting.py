@@ -149,7 +149,7 @@ class Accepted(trio.abc.Stream):
 
     def _writable(self) -> trio.abc.Stream:
         if self._chosen is None:
-            raise trio.BrokenResourceError("the peer has not spoken yet")
+            raise trio.BrokenResourceError("the peer has sent nothing yet, so it is unknown whether the connection uses TLS")
         return self._chosen
 
     async def send_all(self, data: Buffer) -> None:

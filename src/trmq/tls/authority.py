@@ -75,7 +75,7 @@ class Authority:
 
 def _private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     if b"ENCRYPTED" in pem or not isinstance(key := load_pem_private_key(pem, None), ec.EllipticCurvePrivateKey):
-        raise ValueError("the private key is encrypted, or of another kind than trmq makes")
+        raise ValueError("the private key is encrypted, or is not an elliptic-curve key like those that trmq creates")
     return key
 
 

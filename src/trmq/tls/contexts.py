@@ -107,7 +107,7 @@ class Contexts:
                 log.info("new connections use the changed TLS files %s", ", ".join(self._paths))
             except ConfigError as error:
                 if str(error) != self._problem:
-                    log.error("the former TLS files stay in use, because %s", error)
+                    log.error("the changed TLS files cannot be loaded, and the former TLS files stay in use, because %s", error)
                 self._problem = str(error)
                 self._retry_at = trio.current_time() + RETRY_S
         return self._context
@@ -119,7 +119,9 @@ class Contexts:
         server = self.names is SERVER_KEYS
         if tls.context is not None:
             if tls != Tls(context=tls.context):
-                raise ConfigError("Tls(context=) replaces the other arguments: give them to the context, and leave them out here")
+                raise ConfigError(
+                    "Tls(context=) replaces the other arguments of Tls: configure the SSLContext itself, and pass only context="
+                )
             return tls.context
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET

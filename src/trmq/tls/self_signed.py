@@ -25,7 +25,9 @@ class SelfSigned(Contexts):
             try:
                 _load(context, _key_and_certificate())
             except OSError as error:
-                raise HandshakeFailed(f"no certificate can be made ({error.strerror}): set tls.server.certPath") from None
+                raise HandshakeFailed(
+                    f"no certificate can be made ({error.strerror}), so the server has no self-signed one for TLS: set tls.server.certPath"
+                ) from None
             self._made = True
         return context
 

@@ -99,5 +99,9 @@ class TrustWatch:
             self._problem = ""
         except ConfigError as error:
             if str(error) != self._problem:
-                log.error("open connections keep the former trust file, because %s", error)
+                log.error(
+                    "the changed file of trusted certificate authorities cannot be loaded, "
+                    "and open connections keep the former trust file, because %s",
+                    error,
+                )
             self._problem = str(error)

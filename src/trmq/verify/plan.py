@@ -62,9 +62,15 @@ def check(plan: Plan) -> Plan:
     if not 1 <= plan.rate <= 10_000:
         raise ConfigError(f"--rate {plan.rate:g}: give 1 to 10000 messages a second")
     if plan.down <= 0 or plan.period <= plan.down:
-        raise ConfigError(f"--period {plan.period:g} and --down {plan.down:g}: a fault must be over before the next one begins")
+        raise ConfigError(
+            f"--period {plan.period:g} and --down {plan.down:g}: a fault must be over before the next one begins, "
+            "so give a --down above 0 and below --period"
+        )
     if plan.has_faults and plan.period > plan.duration:
-        raise ConfigError(f"--period {plan.period:g}: within --duration {plan.duration:g} no fault would ever begin")
+        raise ConfigError(
+            f"--period {plan.period:g}: within --duration {plan.duration:g} no fault would ever begin; "
+            "give a --period of at most --duration"
+        )
     if plan.fault != "kill" and not plan.kill:
         raise ConfigError(f"--fault {plan.fault} describes the effect of --kill: give --kill and --restart")
     if plan.patience < 1:

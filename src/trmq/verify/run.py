@@ -217,7 +217,9 @@ class Verification:
         except RouteNotFound:
             pass
         else:
-            raise ConfigError(f"topic {self.plan.topic} exists: the run makes a topic of its own and removes it, so name one that does not")
+            raise ConfigError(
+                f"topic {self.plan.topic} exists: the run makes a topic of its own and removes it, so name one that does not exist"
+            )
         await admin.create_topic(self.plan.topic, queues=self.plan.queues)
         self.topic_made = True
         await admin.create_group(self.observer.consumer_group)

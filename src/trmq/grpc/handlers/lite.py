@@ -31,7 +31,7 @@ _ACTIONS: dict[int, Any] = {action: action.name for action in Action}
 def sync_lite_subscription(session: ClientSession, call: Call, topic: Topic, request: pb.SyncLiteSubscriptionRequest) -> Flow[pb.Response]:
     """Apply the change at each of the topic's broker groups that has a master (at each one, if none has), and then in the session."""
     if request.action not in _ACTIONS:
-        raise Refused(Code.BAD_REQUEST, f"there is no action {request.action}: give 0 to {len(Action) - 1}")
+        raise Refused(Code.BAD_REQUEST, f"there is no action {request.action} for a lite subscription: give 0 to {len(Action) - 1}")
     known = session.lite_topics or {}
     now_ms = session.shared.instance.host.wall_ms()
     names = map(checked_lite_topic, request.lite_topic_set[: QUOTA + 1])

@@ -168,7 +168,10 @@ def _store(
                     mark = UNIQUE_MARK
                     fields.born_timestamp = left.born_ms
         elif trio.current_time() > first.lost_at + REPEAT_WITHIN_S and is_better_elsewhere(first):
-            raise Refused(Code.INTERNAL_SERVER_ERROR, "the broker group that may have stored the message has no master: send it again")
+            raise Refused(
+                Code.INTERNAL_SERVER_ERROR,
+                "the broker group that may have stored the message has no master: send it again; this can create a duplicate",
+            )
         else:
             # Repeat the first attempt. The mark promises that no other send has this id, and each deliberate send has its own.
             queue = first.queue

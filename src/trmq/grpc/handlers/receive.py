@@ -346,7 +346,9 @@ class Receive:
         if not self._call.open:
             # The client gave up while this endpoint was waiting, and may have repeated its attempt id at another one. This pop would
             # get the same messages and give them back, so a second consumer would get them while the client works on them.
-            raise RemoteRefused(ResponseCode.POLLING_TIMEOUT, "the receive has ended")
+            raise RemoteRefused(
+                ResponseCode.POLLING_TIMEOUT, "the receive has ended at the client, so the proxy pops no more messages for it"
+            )
         header = self.header(until - trio.current_time())
         if self.plan.is_lite:
             return self._pop_lite(header)

@@ -26,7 +26,9 @@ class GivenUp(CorruptRecord):
     """A read of messages has met the placeholder at log offset `phy`."""
 
     def __init__(self, phy: int) -> None:
-        super().__init__(f"the record at log offset {phy} was damaged, and an operator has given it up")
+        super().__init__(
+            f"the record at log offset {phy} was damaged, and an operator has given it up (discarded it), so its message is lost"
+        )
         self.phy = phy
 
 

@@ -19,7 +19,10 @@ from trmq.log.index.key_index import INDEX_ENTRIES, INDEX_SLOTS
 from trmq.log.index.slots import PAGE_SLOTS
 from trmq.message import TRANSACTION_MASK, java_hash
 
-REBUILD = "the broker builds it again from the log when a query meets the damage; `trmq store forget STORE index` has the next start do so"
+REBUILD = (
+    "the broker builds the index again from the log when a query finds the damage, "
+    "or at its next start after `trmq store forget STORE index`"
+)
 _STEPS_MAX = 4_000_000
 """The most index entries that all lookups together may read."""
 _CHUNK_ENTRIES = 200_000
@@ -58,7 +61,12 @@ class IndexCheck:
                 return
             if HEADER_SIZE + slots * 84 != size:
                 self._report.add(
-                    "warning", "index-layout", path, None, f"has {size} bytes: not a usual layout", "give its numbers of slots and entries"
+                    "warning",
+                    "index-layout",
+                    path,
+                    None,
+                    f"has {size} bytes: not a usual layout",
+                    "give its numbers of slots and entries with --slots and --entries",
                 )
                 return
         file = IndexFile(self._cache, path, slots, entries)
@@ -200,4 +208,6 @@ class IndexCheck:
         if file.problem is not None:
             self._report.add("error", "index-checksum", file.path, HEADER_SIZE, file.problem, REBUILD)
         if used != file.slots_used:
-            self._report.add("warning", "index-header", file.path, 32, f"the header says {file.slots_used} slots are used, {used} are")
+            self._report.add(
+                "warning", "index-header", file.path, 32, f"the header says {file.slots_used} slots are used, but {used} are used"
+            )

@@ -166,7 +166,10 @@ class CommitLog:
     def must_fit(self, size: int) -> None:
         """Raises `MessageIllegal` if no segment can hold a record or batch of `size` bytes."""
         if size + BLANK_SIZE_MIN > self.segment_size:
-            raise MessageIllegal(f"a record or batch of {size} bytes does not fit a segment of {self.segment_size}; send less at once")
+            raise MessageIllegal(
+                f"a record or batch of {size} bytes does not fit a segment of {self.segment_size} bytes (mappedFileSizeCommitLog); "
+                "send less at once"
+            )
 
     def _roll(self, size: int) -> int:
         """Close the present segment with a blank, and go on in the next one. Returns its base, where the record of `size` bytes goes."""
@@ -228,7 +231,9 @@ class CommitLog:
                 self._forget_checks()
             # No checkpoint has raised the limit in time. Recovery would not clear the bytes above it.
             if end > self.write_limit:
-                raise DiskFull("the disk is too far behind the writes, or has no room for the checkpoint; send again later")
+                raise DiskFull(
+                    "the write is refused: the disk is too far behind the writes, or has no room for the checkpoint file; send again later"
+                )
             if self._chunks:
                 self._close_chunk(segment)
                 self._write_in_turn()

@@ -157,7 +157,8 @@ def _continues(disk: Disk, before: list[Segment], segment: Segment, proven: int 
         return False
     folder, _, name = path.rpartition("/")
     raise CorruptRecord(
-        f"{folder}: the file after {segment_name(previous.base)} must be {segment_name(previous.end)} but is {name}; {COPY_OR_GIVE_UP}"
+        f"{folder}: the commit log's files are not consecutive: "
+        f"the file after {segment_name(previous.base)} must be {segment_name(previous.end)} but is {name}; {COPY_OR_GIVE_UP}"
     )
 
 
@@ -169,9 +170,10 @@ def _may_be_first(segment: Segment, proven: int | None) -> bool:
     # No power cut removes a file with durable bytes. So this log was copied here, and it may be the only copy: do not remove it.
     if proven and segment.base > proven:
         raise CorruptRecord(
-            f"{segment.path} is the first file of the log, which reached offset {proven} when this data directory was last used: "
+            f"{segment.path} is the first file of the log, but begins after offset {proven}, "
+            "which the log had reached when this data directory was last used: "
             f"{NEW_COPY}; if the log was copied from another broker, run `trmq store forget STORE trmq/checkpoint consumequeue`, because "
-            "these files were made for the former log"
+            "the checkpoint and the consume queues were made for the former log"
         )
     return proven is None or segment.base <= proven
 

@@ -709,7 +709,7 @@ class QueueIndex:
         for before, after in pairwise(self._starts):
             if after != before + self._per_file:
                 if clean:
-                    raise CorruptIndex(f"the file before {after * UNIT_SIZE:020d} is missing")
+                    raise CorruptIndex(f"the file before {after * UNIT_SIZE:020d} is missing from the consume queue")
                 self._remove_files(after)
                 return
 

@@ -149,7 +149,7 @@ class QueueIndexSet:
         """
         held = (
             f"its files contain queue offsets {queue.stored_from} to {queue.max_offset} (exclusive), but earlier contained {row.first} to "
-            f"{row.end}"
+            f"{row.end}, so the consume queue is damaged"
         )
         begins_later = row.first < min(queue.stored_from, row.end)
         if begins_later and (self.min_phy == row.min_phy or int.from_bytes(queue.unchecked(queue.stored_from, 1)[:8]) >= self.min_phy):

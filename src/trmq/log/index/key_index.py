@@ -438,7 +438,7 @@ class KeyIndex:
         self._disk.remove(file.path)
         self._names_changed = True
 
-    def _note(self, problem: str, effect: str = "this start repairs that") -> None:
+    def _note(self, problem: str, effect: str = "the broker repairs it during this start") -> None:
         """Add a problem to `problems` and log it, unless it is known already."""
         if problem not in self.problems:
             self.problems.append(problem)

@@ -83,7 +83,14 @@ async def give_up(log: CommitLog, loss: Loss, now_ms: int) -> str:
             piece.clear()
     check_current()
     await drop_checksums(log, loss.start, loss.end)
-    logger.warning("the log from offset %d to %d is given up: %s. %s keeps the damaged bytes", loss.start, loss.end, loss.summary(), path)
+    logger.warning(
+        "the log from offset %d to %d is given up: it was damaged, and placeholders now replace its records. "
+        "Lost: %s. The file %s keeps the damaged bytes",
+        loss.start,
+        loss.end,
+        loss.summary(),
+        path,
+    )
     return path
 
 

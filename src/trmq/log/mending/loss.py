@@ -33,7 +33,9 @@ FILLER_BYTES = 256 << 10
 QUEUES_NAMED = 3
 CONSEQUENCES = {
     COMPACTED_TOPIC: "a compaction topic loses messages of its snapshot, or the whole snapshot of a queue",
-    MEMBER_TOPIC_PREFIX: "a broker that has not applied them misses changes of topics, groups, users, offsets or locks, also deletions",
+    MEMBER_TOPIC_PREFIX: (
+        "a broker that has not applied these records misses changes of topics, groups, users, offsets or locks, also deletions"
+    ),
     REVIVE_TOPIC_PREFIX: "leases and acks are forgotten, so popped messages may be delivered again",
 }
 """What the loss of records means, by the beginning of the name of the broker's own topic."""

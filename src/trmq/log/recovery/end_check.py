@@ -56,4 +56,4 @@ class EndCheck:
             phy, size = place(number)
             offset = queue.max_offset + number
             if begin <= phy < phy + size <= self.durable and is_message(self.log, phy, size, topic, queue_id, offset):
-                raise CorruptIndex(f"its file has lost entry {queue.max_offset}, and goes on with {offset}")
+                raise CorruptIndex(f"its file has lost entry {queue.max_offset}, although the later entry {offset} exists")

@@ -515,7 +515,7 @@ class Recovery(Slices):
                 queue = self.queues[key] = self.indexes.resume(topic, queue_id, queue_offset, queues_from)  # units above may be torn
             # The queue is empty, but this is not its first message. The earlier ones may be in the log before the scan's start.
             if not queue.max_offset and queue_offset and queues_from > self.log.min_phy:
-                raise CorruptIndex(f"queue {key}: its files are gone")
+                raise CorruptIndex(f"queue {key}: its files are gone, although the log has its messages")
             self.replaced += queue_offset < queue.max_offset and drop_reused(self.log, queue, topic, queue_id, queue_offset, phy)
             _append(queue, record, tags)
         except (CorruptIndex, Unreadable):
@@ -529,7 +529,10 @@ class Recovery(Slices):
         end = scan.end
         segment = log.segment_at(end) or log.segments[-1]
         where = f"{segment.path}: damaged at byte {end - segment.base} (log offset {end}): {scan.reason or 'no record'}"
-        remedy = f"so the log is not truncated; run `trmq store check`; {NEW_COPY if self.foreign else COPY_OR_GIVE_UP}"
+        remedy = (
+            "so the log is not truncated, to avoid losing messages; run `trmq store check`; "
+            f"{NEW_COPY if self.foreign else COPY_OR_GIVE_UP}"
+        )
         if not self.foreign and end < self.marks.flushed:
             text = f"{where}; everything below log offset {self.marks.flushed} had been flushed to the disk, {remedy}"
             raise DamagedLog(text, end, self.marks.flushed)

@@ -62,7 +62,10 @@ class StoreView:
         if self._open and not self._checkpoints.abort_is_ours():
             raise ConfigError(f"Apache's broker runs on {store}, or has crashed there: back up that data directory after a clean stop")
         if not self.segments and (self._marks.flushed or self._topics):
-            raise ConfigError(f"the data directory has had messages, but {self._log} has no log: give storePathCommitLog with --commit-log")
+            raise ConfigError(
+                f"the data directory has had messages, but {self._log} has no log: "
+                "give the commit log's directory (the broker's storePathCommitLog) with --commit-log"
+            )
 
     def _begins_late(self) -> bool:
         """Whether this log lacks older records that its broker group still has. See `lacksFrom` in `group_file`."""
