@@ -60,14 +60,14 @@ def batch_parts(body: bytes | memoryview, parts_max: int) -> Iterator[Part]:
             raise _bad_sizes(count, size, body_size, end - at)
         (properties_size,) = properties_head(data, body_end)
         if properties_size < 0 or body_end + 2 + properties_size != following:
-            raise _bad(count, f"properties length {properties_size} in a part of {size} bytes")
+            raise _bad(count, f"properties length {properties_size} does not fit a message of {size} bytes")
         yield flag, data[at + 20 : body_end], data[body_end + 2 : following]
         count += 1
         at = following
     if at + FIXED_SIZE <= end:
-        raise _bad(parts_max, f"a batch has at most {parts_max} parts here")
+        raise _bad(parts_max, f"a batch may have at most {parts_max} parts (messages): send smaller batches")
     if at < end:
-        raise _bad(count, f"{end - at} bytes are left, a part has at least {FIXED_SIZE}")
+        raise _bad(count, f"{end - at} bytes are left, but a part (one message) has at least {FIXED_SIZE}")
     if not count:
         raise RemoteProtocolError("the batch body is empty", ResponseCode.MESSAGE_ILLEGAL)
 
@@ -75,9 +75,9 @@ def batch_parts(body: bytes | memoryview, parts_max: int) -> Iterator[Part]:
 def _bad_sizes(index: int, size: int, body_size: int, left: int) -> RemoteProtocolError:
     """The error for part `index`, whose total size or body length does not fit. `left` counts the bytes from the part's start on."""
     if size < FIXED_SIZE or size > left:
-        return _bad(index, f"size {size} with {left} bytes left")
-    return _bad(index, f"body length {body_size} in a part of {size} bytes")
+        return _bad(index, f"message size {size} is impossible with {left} bytes left")
+    return _bad(index, f"body length {body_size} does not fit a message of {size} bytes")
 
 
 def _bad(index: int, reason: str) -> RemoteProtocolError:
-    return RemoteProtocolError(f"the batch body is damaged at part {index}: {reason}", ResponseCode.MESSAGE_ILLEGAL)
+    return RemoteProtocolError(f"the batch body is invalid at part {index}: {reason}", ResponseCode.MESSAGE_ILLEGAL)

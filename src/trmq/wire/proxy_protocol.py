@@ -93,11 +93,11 @@ def _parse_v1(data: bytes) -> Header | None:
         return Header(size)
     found = _V1_TCP.fullmatch(line)
     if not found or max(int(found[3]), int(found[4])) > 65535:
-        raise BadHeader("its line is not PROXY, TCP4 or TCP6, two addresses and two ports")
+        raise BadHeader("its line is not of the form `PROXY TCP4|TCP6 CLIENT_IP SERVER_IP CLIENT_PORT SERVER_PORT`")
     try:
         client, server = (_spelled(ip_address(ip.decode())) for ip in (found[1], found[2]))
     except ValueError:
-        raise BadHeader("its line has a text that is no IP address") from None
+        raise BadHeader("the client or server address in its line is no IP address") from None
     return Header(size, ((client, int(found[3])), (server, int(found[4]))))
 
 

@@ -98,7 +98,7 @@ def registration_in_steps(data: bytes, *, compressed: bool, version: int = VERSI
     filters = decode_body(reader.text(TEXT_BYTES_MAX), list[str])
     if version >= VERSION_TOPIC_QUEUE_MAPPING and not reader.at_end():
         if len(reader.data) - reader.at > MAPPINGS_BYTES_MAX:
-            raise _bad(f"its static topics take more than {MAPPINGS_BYTES_MAX} bytes")
+            raise _bad(f"the mappings of its static topics take more than {MAPPINGS_BYTES_MAX} bytes, which is the limit")
         count = reader.count()
         for _ in range(count):
             text = reader.text(MAPPING_BYTES_MAX)
@@ -140,7 +140,7 @@ def _plain_in_steps(data: bytes) -> Steps[RegisterBrokerBody]:
         try:
             _check_mapping(msgspec.json.encode(mapping), len(mappings))
         except TypeError:
-            raise _bad("a static topic has an object as a key") from None
+            raise _bad("the mapping of a static topic uses a JSON object as a key, which is not supported") from None
     return body
 
 
@@ -149,11 +149,11 @@ def _standard(data: bytes) -> Steps[RegisterBrokerBody]:
     `RecursionError` for deep nesting."""
     raw = _raw.decode(data).topic_config_serialize_wrapper
     if len(raw.data_version) > TEXT_BYTES_MAX:
-        raise _bad(f"its version takes {len(raw.data_version)} bytes, at most {TEXT_BYTES_MAX} are read")
+        raise _bad(f"its version takes {len(raw.data_version)} bytes (field dataVersion), but at most {TEXT_BYTES_MAX} are allowed")
     wrapper = TopicConfigSerializeWrapper(data_version=msgspec.json.decode(raw.data_version, type=DataVersion, strict=False))
     wrapper.topic_config_table = yield from map_in_steps(raw.topic_config_table, TopicConfig, PART_BYTES_MAX)
     if len(raw.topic_queue_mapping_info_map) > MAPPINGS_BYTES_MAX:
-        raise _bad(f"its static topics take more than {MAPPINGS_BYTES_MAX} bytes")
+        raise _bad(f"the mappings of its static topics take more than {MAPPINGS_BYTES_MAX} bytes, which is the limit")
     mappings = yield from map_in_steps(raw.topic_queue_mapping_info_map, msgspec.Raw, PART_BYTES_MAX)
     for topic, info in mappings.items():
         _check_mapping(bytes(info), len(mappings))
@@ -186,10 +186,16 @@ def _standard_but_the_end(data: bytes) -> Steps[RegisterBrokerBody | None]:
 def _dialect(data: bytes, kind: type[T]) -> Steps[T]:
     """Decode a text in fastjson's dialect, within the stricter limits for that slow parser."""
     if len(data) > DIALECT_BYTES_MAX:
-        raise _bad(f"it is not standard JSON, and other JSON may have at most {DIALECT_BYTES_MAX} bytes")
+        raise _bad(
+            f"it is not standard JSON, and non-standard JSON (such as fastjson's unquoted keys) may have at most {DIALECT_BYTES_MAX} "
+            "bytes: send standard JSON, or register fewer topics"
+        )
     yield
     if data.count(b":") > DIALECT_MEMBERS_MAX:
-        raise _bad(f"it is not standard JSON, and other JSON may have at most {DIALECT_MEMBERS_MAX} members")
+        raise _bad(
+            f"it is not standard JSON, and non-standard JSON (such as fastjson's unquoted keys) may have at most {DIALECT_MEMBERS_MAX} "
+            "members (key-value pairs): send standard JSON, or register fewer topics"
+        )
     return (yield from dialect_in_steps(data, kind))
 
 
@@ -201,7 +207,7 @@ def _check_counts(data: bytes) -> Steps[None]:
     for mark, most in MARKS_MAX.items():
         yield
         if data.count(mark) > most:
-            raise _bad(f"it may have at most {most} times {mark.decode()!r}")
+            raise _bad(f"it is too complex: it may contain the character {mark.decode()!r} at most {most} times")
     yield
 
 
@@ -210,9 +216,9 @@ def _check_mapping(text: bytes, count: int) -> None:
     if count > MAPPINGS_MAX:
         raise _bad(f"it may have at most {MAPPINGS_MAX} static topics")
     if len(text) > MAPPING_BYTES_MAX:
-        raise _bad(f"a static topic takes {len(text)} bytes, at most {MAPPING_BYTES_MAX} are read")
+        raise _bad(f"the mapping of a static topic takes {len(text)} bytes, but at most {MAPPING_BYTES_MAX} are allowed: use fewer queues")
     if text.count(b"[") + text.count(b"{") > MAPPING_PARTS_MAX:
-        raise _bad(f"a static topic may have at most {MAPPING_PARTS_MAX} lists and objects")
+        raise _bad(f"the JSON mapping of a static topic may have at most {MAPPING_PARTS_MAX} lists and objects")
 
 
 def _inflate(data: bytes) -> Steps[bytearray]:
@@ -236,7 +242,7 @@ def _inflate(data: bytes) -> Steps[bytearray]:
     except zlib.error as error:
         raise _bad(f"it is not a zlib stream ({error})") from None
     if not inflater.eof or len(found) > INFLATED_BYTES_MAX:
-        raise _bad(f"its zlib stream is cut off or holds more than {INFLATED_BYTES_MAX} bytes")
+        raise _bad(f"its zlib stream is cut off or holds more than {INFLATED_BYTES_MAX} bytes (the limit after decompression)")
     return found
 
 
@@ -273,24 +279,30 @@ class _Reader:
     def count(self) -> int:
         """Read a length or a count. Neither can be larger than the number of remaining bytes."""
         if len(self.data) - self.at < 4:
-            raise _bad(f"it ends at byte {len(self.data)} where a length is expected")
+            raise _bad(f"it is cut off: it ends at byte {len(self.data)} where a length is expected")
         (value,) = _LENGTH.unpack_from(self.data, self.at)
         self.at += 4
         if not 0 <= value <= len(self.data) - self.at:
-            raise _bad(f"length or count {value} at byte {self.at - 4} with {len(self.data) - self.at} bytes left")
+            raise _bad(f"the length or count {value} at byte {self.at - 4} is impossible with {len(self.data) - self.at} bytes left")
         return int(value)
 
     def text(self, size_max: int) -> bytes:
         """Read a length, and then that many bytes. Raises `RemoteProtocolError` for more than `size_max`."""
         size = self.count()
         if size > size_max:
-            raise _bad(f"a text of {size} bytes ends at byte {self.at + size}, at most {size_max} are read there")
+            raise _bad(
+                f"the entry at byte {self.at} (a topic, a static topic's mapping, the data version or the filter server list) has {size} "
+                f"bytes, but at most {size_max} are allowed for this entry"
+            )
         self.at += size
         return bytes(self.data[self.at - size : self.at])
 
 
 def _too_many() -> RemoteProtocolError:
-    return RemoteProtocolError(f"a broker registers at most {TOPICS_MAX} topics here", ResponseCode.INVALID_PARAMETER)
+    return RemoteProtocolError(
+        f"the registration is refused, because a broker may register at most {TOPICS_MAX} topics: delete unused topics",
+        ResponseCode.INVALID_PARAMETER,
+    )
 
 
 def _bad(reason: str) -> RemoteProtocolError:

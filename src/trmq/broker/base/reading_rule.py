@@ -148,8 +148,8 @@ def member_record(store: Store, unit: QueueUnit) -> bytes | None:
     try:
         if (record := queued_record(store, unit.phy, unit.size)) is None:
             logger.error(
-                "the damaged record at log offset %d was given up by an operator, so its changes of metadata or queue locks are not "
-                "applied",
+                "the damaged record at log offset %d is skipped, because an operator has confirmed its loss; its changes of metadata or "
+                "queue locks are not applied",
                 unit.phy,
             )
             return None

@@ -233,7 +233,10 @@ class OpenStore:
     def check_committed(self) -> None:
         """Raises `RemoteProtocolError` while the queues and the key index may show records that a failover can remove."""
         if self.unsure():
-            raise RemoteProtocolError("this broker does not know yet whether its newest messages are committed", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                "this broker does not know yet whether its newest messages are committed (safe from a failover): try again",
+                ResponseCode.SYSTEM_BUSY,
+            )
 
     def unsure(self) -> bool:
         """Whether the queues may show records that a failover can remove."""

@@ -135,7 +135,10 @@ def map_in_steps(text: msgspec.Raw, kind: Any, part_bytes_max: int = 1 << 62) ->
             yield
         part, rest = _first_entries(head, rest, part_bytes_max)
         if len(part) > part_bytes_max:
-            raise RemoteProtocolError("an entry of a table is too large, or is not an object", ResponseCode.INVALID_PARAMETER)
+            raise RemoteProtocolError(
+                "the JSON body cannot be read: an entry of one of its maps is too large, or is not an object",
+                ResponseCode.INVALID_PARAMETER,
+            )
         found |= yield from _standard(part, dict[str, kind])
         head = b"{"
     return found
@@ -228,7 +231,9 @@ def in_order(value: Any, levels: int = fastjson.DEPTH_MAX) -> Any:
     if not isinstance(value, dict | list):
         return value
     if not levels:
-        raise RemoteProtocolError(f"JSON may be nested {fastjson.DEPTH_MAX} levels deep", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"the JSON is nested too deeply: it may be nested {fastjson.DEPTH_MAX} levels deep at most", ResponseCode.INVALID_PARAMETER
+        )
     if isinstance(value, list):
         return [in_order(one, levels - 1) for one in value]
     return {name: in_order(value[name], levels - 1) for name in sorted(value, key=str)}

@@ -42,7 +42,9 @@ def _of_tables(broker: BrokerProcess) -> Iterator[Usage]:
     yield offset_usage(broker.offsets)
     advice = f"a new consumer group may skip messages in queues without a commit: {DELETE_GROUPS}"
     yield Usage("start_times", len(broker.offsets.began), offsets.BEGAN_MAX, advice)
-    advice = "no further request mode can be set: use defaultMessageRequestMode"
+    advice = (
+        "no further consumer group can be switched between pull and pop for a topic: set defaultMessageRequestMode for all groups instead"
+    )
     yield Usage("request_modes", sum(map(len, broker.modes.table.values())), modes.MODES_MAX, advice)
 
 

@@ -52,5 +52,8 @@ async def forward(round_: Round, topic: str, part: Part, code: int, fields: Mapp
             return await round_.remoting.request(address, code, {**fields, **naming(topic, part), "bname": part.bname}, timeout=FORWARD_S)
         except (ConnectionLost, RequestTimeout) as error:
             problem = str(error)
-    remark = f"an older part of this queue of the static topic {topic} is at {part.bname}, and {problem}; try again"
+    remark = (
+        f"an older part of this queue of the static topic {topic} is at broker group {part.bname}, which cannot be reached: {problem}; "
+        "try again"
+    )
     raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)

@@ -42,7 +42,9 @@ ASK_S = 20.0
 async def mapping_confirmed(round_: Round) -> None:
     """Wait until the disk and the connected slaves have the mappings. Raises `RemoteProtocolError`, also below `minInSyncReplicas`."""
     if (await round_.changes.confirmed(topics.PATH, round_.broker.config.slave_timeout / 1000)).lacks_minimum:
-        remark = "the mapping is in effect, but too few slaves have it: start them; a queue that has begun to move then moves by itself"
+        remark = (
+            "the mapping is in effect, but too few slaves have it: start the slaves; the broker then finishes any queue move that has begun"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
 
 
@@ -106,7 +108,14 @@ async def _try_to_finish(round_: Round, mapping: QueueMapping, number: int, fail
         offset = next_logic_offset(parts[-2], await _close_part(round_, mapping, number, parts))
     except (TrmqError, OSError) as error:
         failed.add(parts[-2].bname)
-        logger.warning("consumers of queue %d of the static topic %s wait for its move from %s: %s", number, topic, parts[-2].bname, error)
+        logger.warning(
+            "consumers of queue %d of the static topic %s must wait, because the queue's move from broker group %s cannot be finished "
+            "yet: %s",
+            number,
+            topic,
+            parts[-2].bname,
+            error,
+        )
         return False
     # The queue's parts have changed while this task waited, so the computed offset may be out of date.
     if (now := broker.topics.mappings[topic]).hosted_queues[number] != parts:
@@ -139,7 +148,13 @@ async def _spread_epoch(round_: Round, topic: str) -> bool:
             if (theirs := there.mapping_detail) is not None and theirs.epoch < own.epoch:
                 await _tell(round_, route.masters[name], there, replace(theirs, epoch=own.epoch, hosted_queues={}), force=False)
     except (TrmqError, OSError) as error:
-        logger.warning("mqadmin cannot change the static topic %s until %s has its new epoch: %s", topic, name, error)
+        logger.warning(
+            "mqadmin cannot change the static topic %s until broker group %s has the new epoch (version) of the topic's mapping, and "
+            "a request to that broker group failed: %s",
+            topic,
+            name,
+            error,
+        )
         return False
     return True
 
@@ -154,13 +169,13 @@ async def _close_part(round_: Round, mapping: QueueMapping, number: int, parts: 
     theirs = there.mapping_detail
     known = [] if theirs is None or theirs.bname != former.bname else theirs.hosted_queues.get(number, [])
     if theirs is None or not known or (known[-1].gen, known[-1].bname) not in [(part.gen, part.bname) for part in parts]:
-        raise RemoteProtocolError("that broker group has another mapping of the queue")
+        raise RemoteProtocolError("that broker group has another mapping of the queue than this broker has")
     told = replace(theirs, epoch=max(theirs.epoch, mapping.epoch), hosted_queues={number: parts})
     await _tell(round_, address, there, told, force=True)  # another queue's leader may have brought this epoch
     body = await ask(round_, address, RequestCode.GET_TOPIC_STATS_INFO, {"topic": topic})
     stats = await finished(decode_in_steps(body, TopicStatsTable))
     if (ends := stats.offset_table.get(MessageQueue(topic, former.bname, former.queue_id))) is None:
-        raise RemoteProtocolError("that broker group does not name the end of its part")
+        raise RemoteProtocolError("that broker group did not report the last offset that it has for the queue")
     return ends.max_offset
 
 

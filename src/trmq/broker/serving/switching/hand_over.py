@@ -60,7 +60,7 @@ async def transfer(round_: Round, broker_id: int, *, is_urgent: bool = False, ne
         await round_.changes.write()
         await round_.changes.progress_at_slaves(SLAVES_S)
     if rule.draining:
-        raise NotNow("this master is handing over already: try again later")
+        raise NotNow("this master is handing over already (a leadership transfer is in progress): try again later")
     rule.set_draining(True)
     try:
         with trio.move_on_after(COPY_S):
@@ -73,7 +73,9 @@ async def transfer(round_: Round, broker_id: int, *, is_urgent: bool = False, ne
             with trio.move_on_after(WAIT_S - 2 * COPY_S):
                 await master.log_copied_by(broker_id)
             if rule.replicas.identified.get(broker_id, -1) < opened.store.max_phy:
-                raise ConfigError("the slave has not copied the whole log yet")
+                raise ConfigError(
+                    "the slave has not copied the whole log yet, so leadership is not transferred: try again when the slave has caught up"
+                )
         with trio.move_on_after(WAIT_S, shield=True) as asking:  # its success may end the round before the controller's answer is read
             await failover.elector.transfer(broker_id)
     except BaseException:

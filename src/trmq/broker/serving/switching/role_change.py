@@ -62,7 +62,9 @@ def _begun(round_: Round | None) -> Round:
 def _check_may_lead(round_: Round) -> None:
     """Raises `ConfigError` if this broker was replaced as the master, or its log must not lead."""
     if newer := round_.replication.newer:
-        raise ConfigError(f"this master was replaced by the one at {newer}: make it a slave first")
+        raise ConfigError(
+            f"this master was replaced by the one at {newer}: make it a slave first (the replaced broker, not the new master)"
+        )
     if refusal := round_.opened.replica.refusal_to_lead:
         raise ConfigError(refusal)
 

@@ -86,11 +86,16 @@ def copy_user(round_: Round, conn: Connection, command: Command) -> HandlerSteps
     user = given.users.get(name)
     rate = (given.send_rates or {}).get(name, 0)
     if user is None or user.name != name or (rate and rate not in RATES):
-        raise invalid("the body lacks the user of the header, or has a wrong limit for it: use `trmq cluster add`")
+        raise invalid(
+            "the user is not copied, because the body lacks the user that the header names, or has an invalid send rate limit for that "
+            "user: copy users with `trmq cluster add`"
+        )
     if _changeable(broker, conn, command, name) is None:  # the request is allowed, and the user does not exist yet
         if not (passwords := broker.users.passwords_of(user)):
             remedy = "give both broker groups the same value, or create the users with `trmq user apply`"
-            raise invalid(f"the user's password was encrypted with other innerClientAuthenticationCredentials: {remedy}")
+            raise invalid(
+                f"the copied user's password was encrypted with other innerClientAuthenticationCredentials than this broker has: {remedy}"
+            )
         broker.users.save(user, *passwords)
         if rate:
             broker.users.limit_sends(name, rate)
@@ -129,13 +134,13 @@ def update_acl(round_: Round, conn: Connection, command: Command) -> HandlerStep
     _check_size(command)
     info = yield from decode_in_steps(command.body, AclInfo)
     if info.subject and _name_of(info.subject) != _name_of(subject):
-        raise invalid("the header and the body name different subjects: give the same")
+        raise invalid("the header and the body name different subjects: give the same user in both")
     given: dict[tuple[bool, str], Entry] = {}
     pace = Pace()
     for kind, one in ((policy.policy_type, one) for policy in info.policies for one in policy.entries):
         entry = checked_entry(one, kind)
         if given.setdefault(entry.key, entry) != entry:
-            raise invalid(f"there are two entries for {entry.resource}: give one")
+            raise invalid(f"the ACL has two entries for {entry.resource} that differ: give only one")
         if pace.due():
             yield
     if not given:
@@ -222,8 +227,8 @@ def _passwords_after(broker: BrokerProcess, name: str, change: UserInfo) -> tupl
         return added, *present
     if added != present[0]:  # otherwise the request is a repeat
         raise invalid(
-            f"{name} has two passwords already: repeat a failed change with the same new password; remove the old password with `trmq "
-            f"user update {name} --drop-old` only when no application uses it"
+            f"{name} has two passwords already, so a third is refused: if an earlier change failed, repeat it with the same new password; "
+            f"otherwise first remove the old password with `trmq user update {name} --drop-old`, but only when no application uses it"
         )
     return present
 
@@ -231,7 +236,8 @@ def _passwords_after(broker: BrokerProcess, name: str, change: UserInfo) -> tupl
 def _present_passwords(broker: BrokerProcess, name: str) -> tuple[bytes, ...]:
     if (account := broker.users.account(name)) is None:
         raise invalid(
-            f"the password of {name} was encrypted with other innerClientAuthenticationCredentials: give that user a new password"
+            f"the password of {name} was encrypted with other innerClientAuthenticationCredentials than this broker has now: give that "
+            "user a new password"
         )
     return account.secrets
 

@@ -231,8 +231,8 @@ def reset_offset(round_: Round, conn: Connection, command: Command) -> HandlerSt
         raise RemoteProtocolError(f"Group {group} does not exist", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
     if broker.topics.was_remapped(topic):
         remark = (
-            f"the static topic {topic} was remapped, and a reset would move the offset at each broker group separately: let the group's "
-            "consumers seek"
+            f"the static topic {topic} was remapped, and a reset would move the offset at each broker group separately, so the reset is "
+            "refused: instead, let the group's consumers seek to the wanted offsets"
         )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     deleted_ms = broker.deleted.seen.get(topic)
@@ -243,7 +243,11 @@ def reset_offset(round_: Round, conn: Connection, command: Command) -> HandlerSt
     if topic not in broker.topics or broker.deleted.seen.get(topic) != deleted_ms:
         raise RemoteProtocolError(f"Topic {topic} was deleted meanwhile", ResponseCode.TOPIC_NOT_EXIST)
     if not broker.offsets.reserve_room(group, topic, moved):
-        raise RemoteProtocolError("there is no room for more consumer offsets", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            "there is no room for more consumer offsets (the broker limits their number), so nothing was reset: delete unused consumer "
+            "groups",
+            ResponseCode.SYSTEM_BUSY,
+        )
     return (yield from _reset(round_, command, group, topic, moved))
 
 
@@ -314,7 +318,8 @@ def clone_offsets(round_: Round, conn: Connection, command: Command) -> HandlerS
         broker.groups.note_idle(header.dest_group, None)
         if topic in broker.topics and not broker.offsets.clone(header.src_group, header.dest_group, topic):
             raise RemoteProtocolError(
-                f"there is no room for more consumer offsets, so the offsets of topic {topic} and of the remaining topics were not copied",
+                f"there is no room for more consumer offsets, so the offsets of topic {topic} and of the remaining topics were not "
+                "copied: delete unused consumer groups",
                 ResponseCode.SYSTEM_BUSY,
             )
         yield

@@ -25,7 +25,8 @@ def _failover(opened: OpenStore) -> Failover:
     """The broker's `Failover`. Raises `RemoteProtocolError` if its group has no elections."""
     if opened.failover is None:
         remark = (
-            f"no election chooses the master of {opened.broker.config.broker_name}: it needs enableControllerMode or enableDLegerCommitLog"
+            f"no election chooses the master of {opened.broker.config.broker_name}, so this request is refused: it needs "
+            "enableControllerMode or enableDLegerCommitLog"
         )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     return opened.failover
@@ -113,7 +114,10 @@ def switch_voters(round_: Round, conn: Connection, command: Command) -> Answer:
     header = command.header(SwitchVoters)
     sites = _sites(round_.opened)
     if len(header.voters) > LIST_MAX:
-        raise RemoteProtocolError(f"the list has more than {LIST_MAX} characters: give only the ids", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"the list of voters has more than {LIST_MAX} characters: give only the voters' ids, such as n0,n1,n2",
+            ResponseCode.INVALID_PARAMETER,
+        )
     members = tuple(sorted(set(header.voters.split(","))))
 
     async def work() -> bytes:

@@ -129,7 +129,10 @@ def _checked(broker: BrokerProcess, conn: Connection, command: Command, config: 
     if complaint is None and (problem := check_policy(policy)) is not None:
         complaint = f"groupRetryPolicy of group {config.group_name} is not valid: {problem}"
     if complaint is None and not _numbers_fit(config):
-        complaint = f"a number of group {config.group_name} is too large: ids of brokers have 64 bits, the others 32"
+        complaint = (
+            f"a number of group {config.group_name} is too large: brokerId and whichBrokerWhenConsumeSlowly must fit 64 bits, and "
+            "retryMaxTimes, groupSysFlag and consumeTimeoutMinute 32 bits"
+        )
     if complaint is not None:
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     config = msgspec.structs.replace(config, group_retry_policy=policy, subscription_data_set=subscriptions)

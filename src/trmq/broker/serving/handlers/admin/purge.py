@@ -26,7 +26,8 @@ from .topic import reserved
 COPIED_S = 3.0
 """How long a purge waits for the slaves of a manual group. It needs as many copies as a send does."""
 TOO_FEW_COPIES = (
-    "the purge is in effect, but a slave has not confirmed it, so a failover may undo it: repeat it when trmq's slaves are back"
+    "the purge is in effect, but a slave has not confirmed it, so a failover may undo it: repeat the purge when the slaves are connected "
+    "again (only trmq slaves can confirm it)"
 )
 
 

@@ -122,8 +122,8 @@ def _checked_values(broker: BrokerProcess, command: Command) -> dict[str, str]:
     lists = {config.namesrv_addr, broker.config.namesrv_addr}
     if len(lists) > 1 and ("" in lists or broker.registration.with_own_name_server):
         remark = (
-            "a running broker cannot get its first name server, lose its last name server, or leave the name server of its own process: "
-            "set namesrvAddr and restart"
+            "namesrvAddr is not changed, because a running broker cannot get its first name server, lose its last name server, or leave "
+            "the name server of its own process: set namesrvAddr in the configuration, and restart the broker"
         )
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     return done

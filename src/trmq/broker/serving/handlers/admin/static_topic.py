@@ -77,13 +77,13 @@ def _problem(
     if (mapping.topic, mapping.bname) != (topic, name):
         return f"it must name the topic {topic} and the broker {name}"
     if new and (topic in topics or topic.startswith("%")):
-        return f"that is an ordinary topic at {name}; delete it first, or choose another name"
+        return f"that name belongs to an ordinary topic at {name}; delete it first, or choose another name"
     if new and len(topics.mappings) >= TOPICS_MAX:
         return f"a broker may have at most {TOPICS_MAX} static topics; delete one"
     if len(msgspec.json.encode(mapping)) > size_max:
         return f"it may have at most {size_max} bytes; use fewer queues, or remove expired parts with cleanExpiredCQ"
     if any(part.queue_id >= config.read_queue_nums for _, part in mapping.own()):
-        return f"each part at {name} needs a queueId below readQueueNums"
+        return f"each physical queue that it assigns to {name} needs a queueId below readQueueNums"
     return None
 
 

@@ -211,7 +211,10 @@ def _offsets(ack: BatchAck) -> list[int]:
         found = islice(_NOT_ZERO.finditer(ack.bits), MESSAGES_MAX + 1)
         offsets = [ack.start_offset + 8 * byte.start() + bit for byte in found for bit in _SET_BITS[byte[0][0]]]
     if len(offsets) > MESSAGES_MAX or ack.start_offset < 0:
-        complaint = f"an entry of acks names up to {MESSAGES_MAX} offsets of one pop: send one entry for each pop"
+        complaint = (
+            f"an entry of acks is invalid: it may name up to {MESSAGES_MAX} offsets of one pop, none of them negative; send one entry for "
+            "each pop"
+        )
         raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
     return offsets
 
@@ -313,7 +316,11 @@ def _is_lent(progress: Progress, offset: int, handle: Handle) -> bool:
 
 def _check_handle(progress: Progress, offset: int, handle: Handle) -> None:
     if not _is_lent(progress, offset, handle):
-        state = "is finished" if progress.is_finished(offset) else "has a newer handle: use that handle, or a longer invisible time"
+        state = (
+            "is finished (for example, it was acknowledged already)"
+            if progress.is_finished(offset)
+            else "has a newer handle: use that handle, or a longer invisible time"
+        )
         raise RemoteProtocolError(f"the handle in extraInfo is stale: the message at offset {offset} {state}", ResponseCode.NO_MESSAGE)
 
 

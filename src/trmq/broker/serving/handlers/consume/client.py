@@ -56,7 +56,7 @@ def heart_beat(round_: Round, conn: Connection, command: Command) -> HandlerStep
     data = yield from decode_in_steps(command.body, HeartbeatData)
     if len(data.client_id) > NAME_CHARS_MAX or any(len(one.group_name) > NAME_CHARS_MAX for one in data.producer_data_set):
         raise RemoteProtocolError(
-            f"a client's id and its groups may have at most {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER
+            f"a client's id and the name of each of its groups may have at most {NAME_CHARS_MAX} characters", ResponseCode.INVALID_PARAMETER
         )
     changed = False
     pace = Pace()

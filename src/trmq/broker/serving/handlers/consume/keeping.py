@@ -43,7 +43,10 @@ def keep_leases(round_: Round, conn: Connection, command: Command) -> HandlerSte
     header = command.header(KeepLeases)
     body = (yield from decode_in_steps(command.body, KeptBody)) if command.body else KeptBody()
     if not header.holder or not 0 <= header.alive_ms <= ALIVE_MS_MAX:
-        raise RemoteProtocolError(f"give the holder of the pops, and an aliveMs of 0 to {ALIVE_MS_MAX}", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            f"a request to keep popped messages invisible needs the header fields holder (not 0) and aliveMs (0 to {ALIVE_MS_MAX})",
+            ResponseCode.INVALID_PARAMETER,
+        )
     if header.stops:
         yield partial(broker.holds.end_all, conn)
     opened.pops.check()
@@ -98,7 +101,10 @@ class Keeping:
         A message may have been acknowledged, failed or lent again meanwhile, also through another endpoint. Such a message stays as it is.
         """
         if len(lent.offsets) > MESSAGES_MAX:
-            complaint = f"an entry names up to {MESSAGES_MAX} offsets of one pop: send one entry for each pop"
+            complaint = (
+                f"an entry of a request to keep popped messages invisible may name up to {MESSAGES_MAX} offsets of one pop: send one "
+                "entry for each pop"
+            )
             raise RemoteProtocolError(complaint, ResponseCode.INVALID_PARAMETER)
         lite = lent.lite_topic is not None
         place = loan_place(self._group, lent.topic, lent.lite_topic or "") if lite else Place(self._group, lent.topic, lent.queue_id)

@@ -125,7 +125,10 @@ def _subscribe(round_: Round, conn: Connection, entry: LiteSubscription) -> Work
     wildcard = wire.WILDCARD in attributes
     complete = entry.action == "COMPLETE_ADD"
     if wildcard and not complete:
-        complaint = f"group {entry.group} gets all lite topics ({wire.WILDCARD}): use the action COMPLETE_ADD"
+        complaint = (
+            f"group {entry.group} gets all lite topics (attribute {wire.WILDCARD}), so it cannot add or remove single lite topics: use "
+            "the action COMPLETE_ADD"
+        )
         raise RemoteProtocolError(complaint, ResponseCode.ILLEGAL_OPERATION)
     subscribers = opened.lite.subscribers
     count_max = broker.config.max_lite_subscription_count

@@ -164,7 +164,8 @@ async def _start_earlier(round_: Round, conn: Connection, command: Command, head
     topic = header.topic
     if not _may_move(broker, conn, header):
         raise RemoteProtocolError(
-            "only a consumer of the group can tell a master since when the group reads the topic: send a heartbeat first",
+            "the time since which the consumer group reads the topic is not recorded: only a master accepts this time, and only from a "
+            "registered consumer of the group; send a heartbeat first",
             ResponseCode.SYSTEM_BUSY,
         )
     if earlier_ms and topic in broker.topics and topic not in broker.topics.mappings:  # a static topic's group has logical offsets
@@ -352,7 +353,10 @@ async def _when_kept(round_: Round, command: Command, place: tuple[str, int], of
     """
     broker = round_.broker
     if (await keep_offsets(round_.changes)).lacks_minimum:
-        remark = "the offset is in effect, but too few slaves have it, so a promotion would undo it: commit it again when they are back"
+        remark = (
+            "the offset is in effect, but too few slaves have it, so promoting a slave could undo it: commit it again when the slaves "
+            "are back"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
     if broker.offsets.unconfirmed.get(place) == offset:
         del broker.offsets.unconfirmed[place]
@@ -363,7 +367,9 @@ async def keep_offsets(changes: Changes) -> Copies:
     """Wait until a move of offsets is safe. A lost commit only repeats messages, but a lost move back skips some."""
     copies = await changes.confirmed(offsets.PATH, COPIED_S)
     if copies.lacks_quorum:
-        logger.warning("no slave has confirmed that a consumer group's offset was moved: if you promote a slave, move the offset again")
+        logger.warning(
+            "too few slaves have confirmed that a consumer group's offset was moved: if you promote a slave, move the offset again"
+        )
     return copies
 
 
@@ -411,7 +417,10 @@ def search_offset(round_: Round, conn: Connection, command: Command) -> Answer:
     opened = round_.opened
     header = command.header(SearchOffset)
     if command.ext.get("liteTopic"):
-        raise RemoteProtocolError("a liteTopic cannot be searched: subscribe with the option TIMESTAMP", ResponseCode.INVALID_PARAMETER)
+        raise RemoteProtocolError(
+            "a liteTopic cannot be searched for an offset by time: to start at a time, subscribe with the option TIMESTAMP",
+            ResponseCode.INVALID_PARAMETER,
+        )
     opened.check_committed()
     opened.compaction.before_request(header.topic)
     found = opened.compaction.offset_by_time(header.topic, header.queue_id, header.timestamp, header.boundary)

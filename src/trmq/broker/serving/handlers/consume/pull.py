@@ -189,8 +189,8 @@ def _pull(round_: Round, conn: Connection, command: Command, header: PullMessage
         verdict = check_pull(opened, conn, command, header)
         if verdict is AWAIT_HEARTBEAT:
             remark = (
-                f"only this consumer's heartbeat can show whether offset {offset} refers to this broker's log or to a lost part of it: "
-                "try again after the next heartbeat"
+                f"the pull is refused for now: offset {offset} may refer to messages that this broker's log has lost, and the broker "
+                "needs this consumer's heartbeat to check that; try again after the next heartbeat"
             )
             raise RemoteProtocolError(remark, ResponseCode.SUBSCRIPTION_NOT_EXIST)
         if isinstance(verdict, Rewind):
@@ -261,7 +261,9 @@ def _send_to_master(round_: Round, command: Command, header: PullMessage) -> byt
     if opened.failover is not None:
         # The master is dead, and an election brings the next one soon. To serve the offset meanwhile could skip messages.
         raise RemoteProtocolError(
-            f"only a master can tell whether offset {offset} refers to the present log or to a lost part of it", ResponseCode.SYSTEM_BUSY
+            f"this slave refuses the pull, because only a master can tell whether offset {offset} refers to messages that were lost in a "
+            "failover: try again when a master is elected",
+            ResponseCode.SYSTEM_BUSY,
         )
     # A manual group has no master until an operator acts. Without a trail the doubt is only a guess, so reading goes on.
     return None

@@ -25,7 +25,10 @@ SEARCH_STEPS_MAX = 4
 def check_recall(store: Store, topic: TopicConfig | None, command: Command, handle: RecallHandle) -> None:
     """The drain's own recalls pass. Raises `RemoteProtocolError` or `WouldBlock`."""
     if MOVED not in command.ext and _may_have_moved(store, topic, handle):
-        why = f"a drain of {handle.broker_name} has moved the message to another broker group: let its consumers ignore it"
+        why = (
+            f"a drain of {handle.broker_name} has moved the message to another broker group, which will still deliver it: let its "
+            "consumers ignore it"
+        )
         raise RemoteProtocolError(f"recall failed, {why}", ResponseCode.ILLEGAL_OPERATION)
 
 

@@ -111,7 +111,10 @@ def _reserve(broker: BrokerProcess, requester: Connection, size: int) -> Iterato
     """Count a pending push. Raises SYSTEM_BUSY at a limit."""
     pending = requester.state_of(PendingReplies)
     if pending.size >= PENDING_BYTES_MAX:
-        raise RemoteProtocolError("the requester has not confirmed its earlier replies; try again later", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            "the reply is refused, because the requesting client has not confirmed its earlier replies yet; try again later",
+            ResponseCode.SYSTEM_BUSY,
+        )
     with broker.clients.asking(size):
         pending.size += size
         try:

@@ -101,7 +101,10 @@ def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: i
     broker = round_.broker
     opened = round_.opened
     if (queue := destination(message)) is None or queue[0] in round_.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
-        raise MessageIllegal(f"a record of {message.topic[:255]} is not a single message: use the brokers' version of trmq")
+        raise MessageIllegal(
+            f"a record of {message.topic[:255]} is not a single message that can be sent again: run the command with the same version of "
+            "trmq as the brokers"
+        )
     topic, queue_id = queue
     is_half = message.topic in HALF_TOPICS
     due_ms = _due_ms(broker, message)
@@ -114,7 +117,9 @@ def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: i
     _check_removals(opened, message, topic, tail_start)
     _check_queue(broker, topic, queue_id)
     if is_compacted(broker.topics.get(topic)) and not waits:
-        raise MessageIllegal(f"these messages could replace newer values of the compaction topic {topic}: {EXPORT}")
+        raise MessageIllegal(
+            f"these messages are not sent again, because they could replace newer values of the compaction topic {topic}: {EXPORT}"
+        )
     if is_half and broker.config.reject_transaction_message:
         raise MessageIllegal("the master accepts no half messages: set rejectTransactionMessage=false")
     if waits and message.topic == TIMER_TOPIC and not broker.config.timer_wheel_enable:
@@ -196,11 +201,13 @@ def _check_queue(broker: BrokerProcess, topic: str, queue_id: int) -> None:
     may_create = (template is not None and template.perm & names.INHERIT) or topic.startswith(OF_GROUPS)
     is_valid = check_topic(topic.replace("+", "_", 1) if _is_pop_retry(topic) else topic) is None
     if config is None and (not may_create or broker.topics.full or not is_valid):
-        raise MessageIllegal(f"the master cannot create topic {topic[:255]}: create it, or {EXPORT}")
+        raise MessageIllegal(f"the master cannot create topic {topic[:255]} automatically: create it, or {EXPORT}")
     if config is not None and not config.perm & names.WRITE:
-        raise MessageIllegal(f"topic {topic} accepts no sends: give it the permission to write")
+        raise MessageIllegal(f"topic {topic} accepts no sends: add the write permission (2) to its perm")
     if mapping is not None and queue_id not in mapping.led().values():
-        raise MessageIllegal(f"a queue of the static topic {topic} has moved: {EXPORT}")
+        raise MessageIllegal(
+            f"a queue of the static topic {topic} has moved to another broker group, so this master cannot store its messages: {EXPORT}"
+        )
 
 
 def _commit(opened: OpenStore, own_half: StoredMessage) -> bool:

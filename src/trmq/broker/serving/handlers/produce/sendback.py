@@ -187,7 +187,10 @@ def _named(message: StoredMessage, header: ConsumerSendMsgBack) -> StoredMessage
     if message.sys_flag & INNER_BATCH:
         message = _one_of(InnerBatch(message), header.origin_msg_id)
     if not matches_origin(message, header.origin_msg_id, header.origin_topic):
-        raise RemoteProtocolError(f"the message at log offset {header.offset} is not {header.origin_msg_id}", ResponseCode.SYSTEM_ERROR)
+        raise RemoteProtocolError(
+            f"the message at log offset {header.offset} is not {header.origin_msg_id}, which the consumer sent back, so no retry is stored",
+            ResponseCode.SYSTEM_ERROR,
+        )
     return message
 
 
@@ -198,7 +201,10 @@ def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
     """
     found = [0] if len(batch) == 1 else batch.with_id(unique or "")
     if len(found) != 1:
-        remark = f"the batch at log offset {batch.stored.phy_offset} has {len(found)} messages with the id {unique}"
+        remark = (
+            f"the batch at log offset {batch.stored.phy_offset} has {len(found)} messages with the id {unique} instead of exactly one, so "
+            "no retry is stored"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     return decode_record(batch.record(found[0]))
 
