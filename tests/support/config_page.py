@@ -12,8 +12,10 @@ INTRODUCTION = """\
 # Configuration
 
 A broker uses the first value that it finds for a setting, in this order: a flag of `trmq serve`, the environment (`TRMQ_<KEY>` and
-`NAMESRV_ADDR`), the file that you give with `-c`, the default. `KEY` is the name of the setting.
-The settings have the same names as in Apache RocketMQ, and trmq [reads Apache's files](differences.md#configuration-files).
+`NAMESRV_ADDR`), the file that you give with `-c`, the default. `KEY` is the name of the setting. The broker does not read
+the last settings of its table, `machines` to `secretKey`, from the environment. If `machines` is set, it also changes the defaults of other
+settings: for example, it switches on Raft mode. The settings that trmq shares with Apache RocketMQ have the same names, and trmq
+[reads Apache's files](differences.md#configuration-files).
 A few limits are [fixed](limits.md).
 
 The flag `--set KEY=VALUE` sets any setting. `trmq config check FILE` validates a file as the server does at its start.

@@ -38,7 +38,7 @@ def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tu
 
 @attrs.frozen(kw_only=True)
 class AccessConfig(ServerConfig):
-    authentication_enabled: bool = f.flag(False, "each request must be signed by a user")
+    authentication_enabled: bool = f.flag(False, "each request must be signed by a user, except those in authenticationWhitelist")
     authorization_enabled: bool = f.flag(False, "a user may do only what its policies allow")
     cluster_authentication_enabled: bool = f.flag(
         False, f"{CLUSTER_AUTHENTICATION}; in a broker's file, this applies to the name server that `trmq serve` runs"
@@ -63,7 +63,9 @@ class AccessConfig(ServerConfig):
         FIRST_USER, "a second value of initAuthenticationUser that is accepted too, while you change that setting"
     )
     await_users_of: str = f.text(
-        "", "name of another broker group; a new broker group stays out of the routes while it lacks a user of that other group"
+        "",
+        "name of another broker group; with authenticationEnabled, a new broker group stays out of the routes while it lacks a user of "
+        "that other group",
     )
     authentication_whitelist: str = f.codes("request codes that are accepted without authentication, separated by ','")
     authorization_whitelist: str = f.codes("request codes that are accepted without a check of permissions, separated by ','")
@@ -73,7 +75,7 @@ class AccessConfig(ServerConfig):
     bind_replies_to_user: bool = f.flag(
         False, "in request-reply, deliver a reply only to the user who sent the request; all brokers must support this setting"
     )
-    admin_listen_port: int = f.whole(0, "the only port that serves admin commands; 0: all ports serve them", 0, 65535)
+    admin_listen_port: int = f.whole(0, "the only port that serves the requests in adminRequests; 0: all ports serve them", 0, 65535)
     admin_bind_address: str = f.text("", "address on which adminListenPort listens; empty: bindAddress")
     admin_requests: str = f.codes(
         "request codes that only adminListenPort serves; empty: all requests that change something, and all requests about users"

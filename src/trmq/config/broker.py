@@ -45,7 +45,7 @@ class BrokerConfig(MachineConfig):
     broker_cluster_name: str = f.group_name("DefaultCluster", "cluster the broker belongs to")
     broker_name: str = f.group_name("", "name of the broker group; empty: the host's name")
     broker_id: int = f.whole(0, "id of this broker in its broker group; 0 is the master; ignored if the master is elected", -1, f.LONG_MAX)
-    broker_role: str = f.choice("ASYNC_MASTER", ROLES, "role of this broker in its broker group")
+    broker_role: str = f.choice("ASYNC_MASTER", ROLES, "role of this broker in its broker group; ignored if the master is elected")
     namesrv_addr: str = f.endpoints("", "name servers to register at, host:port separated by ';'; empty: none")
     broker_ip1: str = f.text("", "IP address or host name announced to clients; empty: the bound address", key="brokerIP1")
     broker_ip2: str = f.text("", "IP address or host name announced to slaves; empty: brokerIP1", key="brokerIP2")
@@ -96,7 +96,9 @@ class BrokerConfig(MachineConfig):
     in_sync_replicas: str = f.copies(
         "2", "number of replicas (the master included) that must have a message before a SYNC_MASTER answers SEND_OK, or the word all"
     )
-    min_in_sync_replicas: int = f.whole(1, "a SYNC_MASTER refuses sends when fewer than this number of replicas are in sync", 1)
+    min_in_sync_replicas: int = f.whole(
+        1, "a SYNC_MASTER, or a master in controller mode, refuses sends when fewer than this number of replicas are in sync", 1
+    )
     enable_auto_in_sync_replicas: bool = f.flag(
         False, "if fewer than inSyncReplicas replicas are in sync, wait only for those that are, but at least for minInSyncReplicas"
     )
@@ -109,9 +111,11 @@ class BrokerConfig(MachineConfig):
     ha_housekeeping_interval: int = f.whole(20_000, "ms of silence after which a replication connection is closed", 1)
     ha_transfer_batch_size: int = f.whole(32_768, "maximum bytes that the master sends to an Apache slave at once", 1024, 64 << 20)
     ha_token_required: bool = f.flag(
-        False, "a slave must authenticate with a token, or be listed in haTrustedAddresses; authenticationEnabled implies this"
+        False, "a slave must authenticate with a token, or be listed in haTrustedAddresses; authenticationEnabled and Raft mode imply this"
     )
-    ha_trusted_addresses: str = f.ips("IP addresses of Apache's brokers in this group: they replicate without a token and without TLS")
+    ha_trusted_addresses: str = f.ips(
+        "IP addresses of Apache's brokers in this group: they replicate without a token and without TLS; Raft mode always needs a token"
+    )
     ha_max_gap_not_in_sync: int = f.whole(256 << 20, "bytes a slave may be behind and still count as in sync", 1)
     sync_from_last_file: bool = f.flag(False, "an empty slave begins to copy at the last file of the master's log, not with the first")
     # --- automatic failover by a controller
@@ -137,7 +141,9 @@ class BrokerConfig(MachineConfig):
     dleger_self_id: str = f.text("", "this broker's id in dLegerPeers or standbyPeers", key="dLegerSelfId")
     standby_peers: str = f.text("", "the brokers of a standby site, in the form of dLegerPeers; they copy the log without a vote")
     preferred_leader_id: str = f.text("", "the voter that becomes the master whenever it has caught up; empty: none")
-    voter_election_timeout_ms: int = f.whole(1000, "ms without a sign of the master after which the voters elect a new one", 100, 60_000)
+    voter_election_timeout_ms: int = f.whole(
+        1000, "ms without a sign of the master after which the voters elect a new one; each voter adds a random wait", 100, 60_000
+    )
     hand_over_drain_ms: int = f.whole(
         NEXT_ROUTE_MS,
         "ms for which a former master forwards sends to the new master after a leadership transfer; a master that is stopping does so too",
@@ -165,10 +171,12 @@ class BrokerConfig(MachineConfig):
     transaction_check_max: int = f.whole(15, "number of checks after which an open transaction is moved to TRANS_CHECK_MAX_TIME_TOPIC", 1)
     reject_transaction_message: bool = f.flag(False, "refuse transactional (half) messages")
     # --- retention
-    file_reserved_time: int = f.whole(72, "retention time: hours for which a commit log file is kept")
+    file_reserved_time: int = f.whole(72, "retention time: hours for which messages are kept, unless their topic has its own rule")
     delete_when: str = f.hours("04", "hours of the day at which expired files are deleted, separated by ';'")
     disk_max_used_space_ratio: int = f.whole(75, "percent of disk use above which expired files are deleted at any hour", 1, 100)
-    disk_space_clean_forcibly_ratio: int = f.whole(85, "percent of disk use above which files are deleted before they expire", 1, 100)
+    disk_space_clean_forcibly_ratio: int = f.whole(
+        85, "percent of disk use above which files are deleted before they expire, if cleanFileForciblyEnable is true", 1, 100
+    )
     disk_space_warning_level_ratio: int = f.whole(90, "percent of disk use above which sends are refused", 1, 100)
     clean_file_forcibly_enable: bool = f.flag(True, "delete files before they expire when the disk is nearly full")
     clean_resource_interval: int = f.whole(10_000, "ms between checks for files to delete", 1)
@@ -189,7 +197,9 @@ class BrokerConfig(MachineConfig):
     idle_group_expiry_sec: int = f.whole(
         0, "seconds without a consumer after which an automatically created consumer group is removed with its offsets; 0 for never"
     )
-    default_topic_queue_nums: int = f.whole(8, "number of queues of an automatically created topic", 1, 65535)
+    default_topic_queue_nums: int = f.whole(
+        8, "maximum number of queues of a topic that a send creates; the producer asks for a number, by default 4", 1, 65535
+    )
     enable_mixed_message_type: bool = f.flag(
         False, "a topic may get `message.type=MIXED`, which accepts the same messages as a topic without a type"
     )
@@ -204,7 +214,7 @@ class BrokerConfig(MachineConfig):
     notify_consumer_ids_changed_enable: bool = f.flag(True, "notify the consumers of a consumer group when a consumer joins or leaves")
     channel_expired_timeout: int = f.whole(MEMBER_EXPIRY_MS, "ms without a heartbeat after which a client is removed", 1)
     # --- timers
-    timer_wheel_enable: bool = f.flag(True, "accept scheduled messages with any delay or time of delivery")
+    timer_wheel_enable: bool = f.flag(True, "accept scheduled messages with any delay or time of delivery, up to timerMaxDelaySec")
     timer_max_delay_sec: int = f.whole(259_200, "longest delay of a scheduled message, in seconds", 1)
     timer_precision_ms: int = f.whole(
         1_000,
@@ -237,7 +247,7 @@ class BrokerConfig(MachineConfig):
     max_transfer_count_on_message_in_memory: int = f.whole(32, "maximum messages in the answer to a pull near the end of the log", 1)
     max_transfer_bytes_on_message_in_disk: int = f.whole(65_536, "maximum bytes in the answer to a pull far behind the end of the log", 1)
     max_transfer_count_on_message_in_disk: int = f.whole(8, "maximum messages in the answer to a pull far behind the end of the log", 1)
-    default_query_max_num: int = f.whole(32, "number of messages that a query by message key returns if the request gives no number", 1)
+    default_query_max_num: int = f.whole(32, "maximum number of messages that a query by message id (UNIQ_KEY) returns", 1)
     max_msgs_num_batch: int = f.whole(64, "maximum number of messages that a query by message key returns", 1)
     # --- pop
     default_message_request_mode: str = f.choice("PULL", ("PULL", "POP"), "how consumer groups consume if the broker assigns their queues")
