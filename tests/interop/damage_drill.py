@@ -177,9 +177,8 @@ class Drill:
             despite=(AssertionError, OSError),
         )
         self.cluster.wait_until_healthy()
-        repairs = re.findall(
-            r"WARNING \S+ (?:\[a\] )?(.*(?:is repaired|start repairs|starts without it)[^;\n]*)", victim.server.errors()[logged:]
-        )
+        repair_line = r"WARNING \S+ (?:\[a\] )?(.*(?:is repaired|repairs it during this start|starts without it)[^;\n]*)"
+        repairs = re.findall(repair_line, victim.server.errors()[logged:])
         print(f"    whole after {time.monotonic() - began:.0f} s: {evidence}; the broker logs {repairs[:3] or 'no repair'}", flush=True)
         if plan.sequel == "kill":
             self.kill_another(victim)

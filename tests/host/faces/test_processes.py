@@ -314,7 +314,7 @@ def test_only_one_module_imports_trio_asyncio() -> None:
 
 def test_the_examples_of_the_page_run(names: str) -> None:
     page = section("tasks/threads-and-asyncio.md")
-    examples = re.findall(r"```python\n(.*?)```\n\nIt prints `(.*?)`", page, re.DOTALL)
+    examples = re.findall(r"```python\n(.*?)```\n\nThe example prints `(.*?)`", page, re.DOTALL)
     assert len(examples) == page.count("```python") > 0
     for code, printed in examples:
         if "trio_asyncio" in code and sys.version_info >= (3, 14):
