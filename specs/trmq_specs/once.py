@@ -121,6 +121,12 @@ class Window:
         self.entered.setdefault(id, (self.count, now))
         self.count += 1
 
+    def add_again(self, id: str, now: float) -> None:
+        """Like `add`, but an id that has left the window enters it as a new id."""
+        if not self.has(id, now):
+            self.entered.pop(id, None)
+        self.add(id, now)
+
     def has(self, id: str, now: float) -> bool:
         return id in self.entered and self.count - self.entered[id][0] <= self.keys and now - self.entered[id][1] < self.seconds
 
@@ -229,7 +235,7 @@ def handled_once(history: History) -> Witnesses:
             case MessageDelivered(consumer=consumer) if consumer in windows:
                 yield event, not windows[consumer].has(event.id, event.at)
             case MessageHandled(consumer=consumer, good=True) if consumer in windows:
-                windows[consumer].add(event.id, event.at)
+                windows[consumer].add_again(event.id, event.at)
             case CopyDropped(consumer=consumer):
                 yield event, consumer in windows and event.id in windows[consumer].entered
 

@@ -312,13 +312,15 @@ def has_snapshot(history: History, slave: BrokerStarted, change: TableChanged, a
 )
 def tables_have_no_gap(history: History) -> Witnesses:
     shown: dict[tuple[str, str], set[str]] = {}  # (node, table) → the keys that the node has shown since its start
+    groups: dict[str, str] = {}  # node → its broker group
     for event in history.events:
         if isinstance(event, BrokerStarted):
+            groups[event.node] = event.group
             shown = {key: keys for key, keys in shown.items() if key[0] != event.node}
-        # The master has deleted the entry, so it may disappear.
+        # The master has deleted the entry, so it may disappear in that broker group.
         elif isinstance(event, TableChanged) and not event.value:
-            for (_, table), keys in shown.items():
-                if table == event.table:
+            for (node, table), keys in shown.items():
+                if table == event.table and groups.get(node) == groups.get(event.node):
                     keys.discard(event.key)
         elif isinstance(event, TableSeen):
             before = shown.setdefault((event.node, event.table), set())

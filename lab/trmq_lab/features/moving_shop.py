@@ -269,4 +269,5 @@ class Shop:
 
         async with self.mq.consumer(KEYED, group=ORDERLY, from_where="first", orderly=True) as consumer, trio.open_nursery() as handlers:
             async for message in consumer:
+                self._note(moving.KeyedReceived(message.message_id))
                 handlers.start_soon(handle, message)

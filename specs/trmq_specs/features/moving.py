@@ -91,6 +91,13 @@ class KeyedAccepted(FeatureEvent):
 
 
 @dataclass(frozen=True)
+class KeyedReceived(FeatureEvent):
+    """The orderly consumer has received a message that has a sharding key."""
+
+    id: str
+
+
+@dataclass(frozen=True)
 class KeyedHandled(FeatureEvent):
     """The orderly consumer has finished a message that has a sharding key."""
 
@@ -202,7 +209,10 @@ def no_send_is_refused(history: History) -> Witnesses:
 )
 def a_pause_keeps_the_order(history: History) -> Witnesses:
     handled: dict[str, int] = {}  # message → the index of the event that first finished it
+    received: dict[str, int] = {}  # message → the index of the first event that shows it at the consumer
     for at, event in enumerate(history.events):
+        if isinstance(event, KeyedReceived | KeyedHandled):
+            received.setdefault(event.id, at)
         if isinstance(event, KeyedHandled):
             handled.setdefault(event.id, at)
     last: dict[int, KeyedAccepted] = {}
@@ -210,8 +220,8 @@ def a_pause_keeps_the_order(history: History) -> Witnesses:
         if isinstance(event, KeyedAccepted):
             before = last.get(event.key)
             last[event.key] = event
-            if before is not None and before.queue != event.queue and event.id in handled:
-                yield (before, event), handled.get(before.id, len(history.events)) < handled[event.id]
+            if before is not None and before.queue != event.queue and event.id in received:
+                yield (before, event), handled.get(before.id, len(history.events)) < received[event.id]
 
 
 @clause(

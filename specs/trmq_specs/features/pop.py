@@ -317,9 +317,17 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
     visible="client",
 )
 def a_slave_serves_pops(history: History) -> Witnesses:
-    for away, jobs in steps(history):
-        if isinstance(away, MasterWasAway) and away.at >= away.since + BY_SLAVE_S and not away.may_lack_older:
-            yield from (((away.group, sent), (away.group, sent.id) in jobs.done) for sent in jobs.sent if sent.at < away.since)
+    first: dict[tuple[str, int], JobReceived] = {}  # (consumer group, id) → the first delivery
+    for one, jobs in steps(history):
+        if isinstance(one, JobReceived):
+            first.setdefault((one.group, one.id), one)
+        elif isinstance(one, MasterWasAway) and one.at >= one.since + BY_SLAVE_S and not one.may_lack_older:
+            for sent in jobs.sent:
+                if sent.at < one.since:
+                    key = one.group, sent.id
+                    # A message that an operator or retention has removed counts as done, and has no delivery.
+                    is_late = key in first and first[key].at > one.since + BY_SLAVE_S
+                    yield (one.group, sent), key in jobs.done and not is_late
 
 
 def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:

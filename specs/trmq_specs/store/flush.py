@@ -160,6 +160,10 @@ def everyone_is_answered(history: History) -> Witnesses:
         if isinstance(incarnation[-1], StoreStopped) and incarnation[-1].how == "close":
             for put in puts.values():
                 yield put, put.id in answers
+        # A crash excuses only a put whose time limit had not passed at the last event that has a time.
+        end = max((e.at for e in incarnation if isinstance(e, PutAccepted | PutAnswered | StoreIdle)), default=0.0)
+        for id in sorted(puts.keys() - answers):
+            yield puts[id], end - puts[id].at <= limit
 
 
 @clause(

@@ -169,9 +169,12 @@ def nothing_goes_too_early(history: History) -> Witnesses:
 )
 def the_old_goes(history: History) -> Witnesses:
     for event, segments in rounds(history):
+        deleted = len(set(event.before) - set(event.after))
+        if deleted:
+            yield event, deleted <= event.most
         # It is not the hour for deleting, and the disk has room. Then only a forced deletion may remove a segment.
         if not (event.due or event.used > event.due_above):
-            yield event, event.used > event.force_above or len(set(event.before) - set(event.after)) == 0
+            yield event, event.used > event.force_above or deleted == 0
             continue
         # Count the segments that must go. A segment must go if the first message of the segment behind it has expired.
         due = 0
@@ -181,4 +184,4 @@ def the_old_goes(history: History) -> Witnesses:
                 break
             due += 1
         if due:
-            yield event, len(set(event.before) - set(event.after)) >= min(due, event.most)
+            yield event, deleted >= min(due, event.most)
