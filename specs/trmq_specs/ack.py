@@ -419,9 +419,10 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 
 @clause(
     "P-ACK-3",
-    "If a message has the property WAIT=false, the master answers without waiting for the flush to disk or for a slave. The answer never "
-    "reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, the answer to a "
-    "send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has no time limit.",
+    "If a message has the property WAIT=false, the master answers within 0.25 s, without waiting for the flush to disk or for a slave. "
+    "The answer never reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, "
+    "the answer to a send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has "
+    "no time limit.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -441,10 +442,10 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-4",
-    "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout (or the flush "
-    "timeout). No answer is required if the producer's connection ends or the master stops first. As in P-ACK-3, a slow disk extends the "
-    "time limit, and a pause of the master removes it. The record stays in the master's log until the record expires, the machine fails, "
-    "the log is corrupted, or the master becomes a slave.",
+    "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout or the flush "
+    "timeout, whichever is longer, plus 0.25 s. No answer is required if the producer's connection ends or the master stops first. As in "
+    "P-ACK-3, a slow disk extends the time limit, and a pause of the master removes it. The record stays in the master's log until the "
+    "record expires, the machine fails, the log is corrupted, or the master becomes a slave.",
     source=TRANSFER,
     kind="eventually",
     mutants=("slave_timeout_forgotten", "late_record_dropped"),

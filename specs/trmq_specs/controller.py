@@ -319,10 +319,11 @@ def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) ->
 
 @clause(
     "P-CTL-8",
-    "Unless an operator chooses the winner, the controller delays an election for members of the SyncStateSet that may have a better log "
-    "than the broker that would win now. After its own start, the controller waits up to one heartbeat timeout to hear from each member. "
-    f"If the winner would be a broker that has rebooted, the controller waits up to {COMPARE_S:g} s for each member to report that it "
-    "knows of no master.",
+    "If a broker group has no live master, and no operator chooses the winner, the controller delays the election for members of the "
+    "SyncStateSet that may have a better log than the broker that would win now. After its own start, the controller waits up to one "
+    "heartbeat timeout to hear from each member except the former master. If the winner would be a broker that has rebooted, and the set "
+    f"has other members, the controller waits up to {COMPARE_S:g} s for each member to report that it knows of no master. These "
+    f"{COMPARE_S:g} s begin when the first of the live members has connected to the controller.",
     source="ref:ha#H24, #H28",
     upstream="its controller does not wait after a reboot",
     modes=CONTROLLER,

@@ -860,8 +860,9 @@ def slaves_follow_the_commit(history: History) -> Witnesses:
     "P-EL-22",
     "An elected master refuses a send in only three cases. First, it has been replaced as the master, or is transferring leadership. "
     "Second, it has too few replicas: the SyncStateSet has fewer than minInSyncReplicas members, or the master lacks a majority of the "
-    "voters after its first commit. Third, it has lost a member of its SyncStateSet, and has not reached the controller for one heartbeat "
-    "timeout.",
+    "voters after its first commit. Third, it has lost a member of its SyncStateSet, and has not reached the controller for one "
+    "heartbeat timeout. In each of these cases, the master refuses every send that would wait for replicas. The refusal reports too few "
+    "replicas if and only if the second case applies and the first case does not.",
     source="ref:ha#4.6, #H20",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,

@@ -192,8 +192,9 @@ def logs_are_equal(history: History) -> Witnesses:
 
 @clause(
     "P-HA-2",
-    "The first piece of the log that a master sends to a slave begins at the end of the slave's log. Each later piece begins where the "
-    "previous piece ended. A piece lies within one file (segment) of the commit log, and does not exceed the size limit for pieces.",
+    "The first piece of the log that a master sends to a slave begins at the end of the slave's log. If the slave's log is empty, P-HA-8 "
+    "says where the first piece begins. Each later piece begins where the previous piece ended. A piece lies within one file (segment) "
+    "of the commit log, and does not exceed the size limit for pieces.",
     source=f"{CONNECTION}$WriteSocketService",
     mutants=("slice_from_wrong_place", "piece_crosses_segment", "pieces_too_long"),
     modes=PAIRS,
@@ -289,8 +290,9 @@ def slaves_catch_up(history: History) -> Witnesses:
 
 @clause(
     "P-HA-6",
-    "A broker closes a replication connection if the peer is silent for 20 s. Master and slave each send something at least every 5 s, so "
-    "an idle connection stays open. If a broker's process is paused, these times begin again when the pause ends.",
+    "A broker closes a replication connection if the peer is silent for 20 s. Master and slave each send something at least every 5 s, "
+    "so an idle connection stays open. A broker may exceed each of these two times by up to 1 s. If a broker's process is paused, these "
+    "times begin again when the pause ends.",
     source="org.apache.rocketmq.store.config.MessageStoreConfig, haHousekeepingInterval",
     kind="eventually",
     mutants=("silence_is_borne", "no_heartbeat"),
@@ -421,7 +423,8 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
 @clause(
     "P-HA-10",
     "When a slave of the broker group starts, its master serves it within 5 s, however many unidentified peers are connected to the "
-    "replication port. Exception: the promise does not apply if the slave stops or is paused before the master has served it.",
+    f"replication port. The check of this clause judges a slave's start only if at least {CROWD} connections to replication ports are "
+    "open. Exception: the promise does not apply if the slave stops or is paused before the master has served it.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),

@@ -362,8 +362,9 @@ def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
 @clause(
     "P-HEAL-11",
     "If each broker becomes unhealthy as soon as it is the master, the broker group changes its master less and less often. The pause "
-    f"between two changes begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or more. If the reason is a disk that "
-    "hangs, the pause does not grow.",
+    f"between two changes begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or more. The time from the start of one "
+    "master to the start of the next may be up to 2 s shorter than the pause, because the pause begins with the decision to change the "
+    "master. If the reason is a disk that hangs, the pause does not grow.",
     source="ref:ha#5.4",
     upstream="the master does not change",
     modes=ELECTED,

@@ -278,12 +278,13 @@ def finds_the_new_master(history: History) -> Witnesses:
     "If a broker group elects its master, each send of trmq's producer to a chosen queue is stored at most once, even if no broker has a "
     "duplicate window. If the send returns a result to the application and raises no error, the message has a record of its own at the "
     "offset in the answer. The queue has the messages in the order in which the application called send. If a send fails, the message is "
-    "not stored, unless the error says that it may be stored. A send that fails does so within its timeout. That timeout does not include "
-    "the time of retry_in_group, or the waits for room in the client's send window, for a route, and for the answer whether a broker "
-    "supports a requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page `elections` lists "
-    "the faults that a group survives). This requires also that the first copy of a repeated send lies in the part of the log that the "
-    "master searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each other if they "
-    "wait in the client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight to their broker.",
+    "not stored, unless the error says that it may be stored. A send that fails does so within its timeout plus 0.1 s. That timeout does "
+    "not include the time of retry_in_group, or the waits for room in the client's send window, for a route, and for the answer whether "
+    "a broker supports a requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page "
+    "`elections` lists the faults that a group survives). This requires also that the first copy of a repeated send lies in the part of "
+    "the log that the master searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each "
+    "other if they wait in the client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight "
+    "to their broker.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",

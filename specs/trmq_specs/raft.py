@@ -559,8 +559,9 @@ def a_sound_leader_stays(history: History) -> Witnesses:
 @clause(
     "P-RAFT-20",
     "The winner of an election serves no consumer while another voter, whose log has older records, catches up in order to become the "
-    f"master. The winner waits for that voter for {INTERIM_TIMEOUTS} election timeouts. If there is no such voter, the winner serves "
-    "consumers within one election timeout.",
+    f"master. The winner waits for that voter for {INTERIM_TIMEOUTS} election timeouts. If that voter has not caught up by then, the "
+    f"winner serves consumers at the latest {INTERIM_TIMEOUTS + 1} election timeouts after the election. If no other voter has older "
+    "records, the winner serves consumers within one election timeout.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=("vote",),

@@ -141,9 +141,10 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
 @clause(
     "P-Q-1",
     "A producer uses the writable queues of a topic in turn. After a failed attempt, it sends the message to another broker, if there is "
-    "one that it does not know to be unreachable (or slow, if the avoidance of slow brokers is enabled). Exception: a producer need not "
-    "change the queue or the broker if the application has chosen the queue. Exception: a producer need not change the queue or the "
-    "broker if it is configured to retry in the same broker group (P-ONCE-3).",
+    "one that it does not know to be unreachable (or slow, if the avoidance of slow brokers is enabled). The check of this clause judges "
+    "that each queue is writable, and which broker gets a retry. A separate test of the queue selection checks that the queues are used "
+    "in turn. Exception: a producer need not change the queue or the broker if the application has chosen the queue. Exception: a "
+    "producer need not change the queue or the broker if it is configured to retry in the same broker group (P-ONCE-3).",
     source=OTHERS,
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
@@ -243,13 +244,14 @@ def a_send_has_its_tries(history: History) -> Witnesses:
 
 @clause(
     "P-Q-5",
-    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be slow. "
-    "If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that this "
-    "send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. Exception: the "
-    "producer's order of preference among brokers does not apply if the application has chosen the queue. Exception: the order of "
-    "preference does not apply to a repeated try that waits for the next master of its broker group, or to a retry with retry_in_group. "
-    "Exception: the order of preference does not apply if the client's send window (its limit of sends in flight) for the chosen broker "
-    "is full.",
+    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be "
+    "slow. If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that "
+    "this send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. The check "
+    "of this clause judges the order of preference, given what the producer knows about each broker. Separate tests of sends to silent "
+    "masters check when a tried broker counts as untried. Exception: the producer's order of preference among brokers does not apply if "
+    "the application has chosen the queue. Exception: the order of preference does not apply to a repeated try that waits for the next "
+    "master of its broker group, or to a retry with retry_in_group. Exception: the order of preference does not apply if the client's "
+    "send window (its limit of sends in flight) for the chosen broker is full.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("a_timeout_is_forgotten",),
     upstream="avoids only the broker that failed last",

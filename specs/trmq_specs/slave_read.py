@@ -196,10 +196,10 @@ def slaves_do_not_correct(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-6",
-    "If the master is dead, a consumer gets messages from the slave within one refresh of its route (clients refresh every 30 s). If the "
-    "slave has no new messages, its empty answer may take 15 s more. This requires that the slave is neither stopped nor paused during "
-    "the time that the consumer has to switch from the dead master to the slave. This requires also that the consumer has read from the "
-    "dead master's broker group before, and has released no queue's lock in that broker group since that read.",
+    "If the master is dead, a consumer gets messages from the slave within 31 s: one refresh of its route (clients refresh every 30 s) "
+    "plus 1 s. If the slave has no new messages, its empty answer may take 15 s more. This requires that the slave is neither stopped "
+    "nor paused during the time that the consumer has to switch from the dead master to the slave. This requires also that the consumer "
+    "has read from the dead master's broker group before, and has released no queue's lock in that broker group since that read.",
     source=SWITCHED,
     kind="eventually",
     mutants=("slave_refuses_pulls",),
@@ -302,8 +302,9 @@ def has_snapshot(history: History, slave: BrokerStarted, change: TableChanged, a
 
 @clause(
     "P-META-2",
-    "Once a slave has shown a topic, that topic is never missing from the slave's list of topics, not even for a moment, while the master "
-    "still has the topic. This applies from the slave's latest start on.",
+    "Once a slave has shown a topic, that topic is never missing from the slave's list of topics, not even for a moment, while the "
+    "master still has the topic. The same is true for consumer groups and for the entries of consumer offsets. This applies from the "
+    "slave's latest start on.",
     source=SYNC,
     mutants=("table_is_emptied_first",),
     upstream="broken: a slave empties its list of topics and then fills it again",

@@ -79,8 +79,10 @@ def rule(name: str) -> Check:
 clause(
     "P-HIS-2",
     "A message is in the queue and at the offset that its SEND_OK reported, and no answer to another message reported the same position. "
-    "Exception: the promise does not apply to a message if faults after its SEND_OK may have destroyed the master's copy of it "
-    "(P-LOSS-1).",
+    "The check of this clause judges that no other message is at the reported position. P-LOSS-1 checks that the message still exists. "
+    "Exception: the answer to another message may report the same position if faults after the first message's SEND_OK may have "
+    "destroyed the master's copy of the first message, or if another broker has become the master. Exception: another message may be at "
+    "a message's position at the end of the run if faults may have destroyed every copy that the message's SEND_OK promised (P-LOSS-1).",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))

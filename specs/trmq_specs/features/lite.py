@@ -125,7 +125,8 @@ def no_message_of_a_lite_topic_stays_unseen(history: History) -> Witnesses:
 
 @clause(
     "P-LITE-2",
-    "A consumer group receives a message of a lite topic only after it has processed all earlier messages of that lite topic.",
+    "A consumer group receives a message of a lite topic only after it has processed all earlier messages of that lite topic. The check "
+    "of this clause knows only the earlier messages whose send was answered with SEND_OK.",
     source=LITE,
     mutants=("a_lite_pop_passes_a_message_without_an_ack",),
     modes=FEATURE_MODES,

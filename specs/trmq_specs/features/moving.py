@@ -185,7 +185,9 @@ def nothing_stays_behind(history: History) -> Witnesses:
 @clause(
     "P-MOV-3",
     "Adding a broker group, draining one, or undoing a drain does not make any broker refuse a send, except a send to a topic that the "
-    "command has paused. This also holds for a producer whose cached route is 30 s old.",
+    "command has paused. This also holds for a producer whose cached route is 30 s old. The check of this clause looks only for the "
+    "refusal NO_PERMISSION, with which a broker refuses sends to a read-only topic. It accepts other errors, because the faults of the "
+    "same run cause errors too.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("drain_refuses_sends_at_once",),
@@ -200,8 +202,9 @@ def no_send_is_refused(history: History) -> Witnesses:
 @clause(
     "P-MOV-4",
     "If sends are paused while a broker group is added or drained (`--ordered pause`), an orderly consumer finishes a message before it "
-    "receives the next message with the same sharding key from another queue. Exception: if a broker group has no master and is therefore "
-    "missing from a producer's route, that producer moves sharding keys to other queues without a pause.",
+    "receives the next message with the same sharding key from another queue. The check of this clause judges the messages whose send "
+    "was answered with SEND_OK, from a producer that sends one message at a time. Exception: if a broker group has no master and is "
+    "therefore missing from a producer's route, that producer moves sharding keys to other queues without a pause.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("a_pause_waits_for_no_consumer",),

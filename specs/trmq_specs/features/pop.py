@@ -289,7 +289,9 @@ def attempts_are_limited(history: History) -> Witnesses:
 @clause(
     "P-POP-5",
     "An orderly consumer group that consumes by pop receives a message only after it has processed all earlier messages of the same "
-    "queue. Earlier messages that have become dead letters of that group do not count.",
+    "queue. Earlier messages that have become dead letters of that group do not count. The check of this clause knows only the earlier "
+    "messages whose send was answered with SEND_OK. It reads the dead letters at the end of the run, so it does not judge when a message "
+    "became a dead letter.",
     source="ref:features#3.4",
     mutants=("an_orderly_queue_is_never_locked",),
     modes=FEATURE_MODES,
@@ -305,10 +307,11 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 
 @clause(
     "P-POP-6",
-    "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pops while that master is down. "
-    "A consumer group that is not orderly receives its messages from the slave within 10 s. Exception: the slave need not serve a "
-    "consumer group's pops if the group would have to start at the slave's first message, and retention has deleted older messages that "
-    "the master may still have.",
+    "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pops while that master is "
+    "down. A consumer group that is not orderly receives its messages from the slave within 10 s. The check of this clause judges a "
+    "consumer group that starts after the kill, and the messages that the slave had copied before the kill. Exception: the slave need "
+    "not serve a consumer group's pops if the group would have to start at the slave's first message, and retention has deleted older "
+    "messages that the master may still have.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),

@@ -141,8 +141,9 @@ def mark_only_grows(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-4",
-    "Every request to store a message gets exactly one answer within the flush timeout, unless the broker crashes first. If the fsync "
-    "stalls, the answer is FLUSH_DISK_TIMEOUT.",
+    "Every request to store a message gets exactly one answer within the flush timeout plus 0.1 s, unless the broker crashes first. If "
+    "the fsync stalls, the answer is FLUSH_DISK_TIMEOUT. The check of this clause judges the number and the time of the answers. "
+    "P-FLUSH-1 checks that the answer under SYNC_FLUSH is not SEND_OK before the fsync has ended.",
     source="org.apache.rocketmq.store.FlushDiskWatcher",
     kind="eventually",
     mutants=("flush_timeout_forgotten", "late_answer_twice"),

@@ -193,7 +193,10 @@ def refusal_costs_nothing(history: History) -> Witnesses:
     "P-LOG-6",
     "The broker stores the messages of a batch directly after each other, in their order, with consecutive queue offsets, and in one "
     "segment (file) of the commit log. If the broker has answered the batch with SEND_OK, the stored batch is complete. Of any other "
-    "batch, a crash may leave only the first messages.",
+    "batch, a crash may leave only the first messages. The check of this clause judges the positions of the messages, and that a crash "
+    "leaves only a beginning of the batch. P-REC-2 checks that an acknowledged batch is complete after a kill, and P-REC-3 after a power "
+    "loss under SYNC_FLUSH. No check judges this after a power loss under ASYNC_FLUSH, which may destroy acknowledged messages "
+    "(P-FLUSH-5).",
     source=COMMITLOG + "#asyncPutMessages",
     mutants=("batch_split",),
     upstream="broken under DLedger",

@@ -222,7 +222,8 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
 @clause(
     "P-REC-4",
     "The broker never delivers a record that is damaged on disk, and it keeps all records before the damaged one. If the damaged record "
-    "was proven durable (the broker had flushed it and had noted that fact), the message store opens only after the damage is repaired.",
+    "was proven durable (the broker had flushed it and had noted that fact), the message store opens only after the damage is repaired. "
+    "If the damaged record was not proven durable, the message store opens, and its commit log ends directly before that record.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
     upstream="broken for a record's header and properties, because only the body has a CRC; Apache's broker also starts in spite of the "
@@ -454,13 +455,14 @@ def crashes_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-REC-14",
-    "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount, and "
-    "at the latest after a set interval. So after a crash, the broker reads less than that amount of the commit log again at startup, and "
-    "nothing if it had been idle for that interval. After such an idle interval, the checkpoint file in Apache's format contains the "
-    "store time of the last record. Exception: after a truncation of the commit log, the first write-back of the indexes may wait for the "
-    "set interval, even if the log has grown by the set amount. Exception: after a slow write-back of the indexes, the broker may "
-    "postpone the next write-back by up to 30 s, in proportion to the duration of the slow one. With the default interval, this begins "
-    "when a write-back takes 25 ms.",
+    "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount, "
+    "and at the latest after a set interval. So after a crash, the broker reads less than that amount of the commit log again at "
+    "startup, and nothing if it had been idle for longer than that interval. After such an idle time, the checkpoint file in Apache's "
+    "format contains the store time of the last record. The check of this clause looks at the message store only after a flush and at "
+    "least 0.1 s without a send, so that a write-back has had time to end. Exception: after a truncation of the commit log, the first "
+    "write-back of the indexes may wait for the set interval, even if the log has grown by the set amount. Exception: after a slow "
+    "write-back of the indexes, the broker may postpone the next write-back by up to 30 s, in proportion to the duration of the slow "
+    "one. With the default interval, this begins when a write-back takes 25 ms.",
     source="ref:store#5",
     kind="eventually",
     mutants=("the_write_back_ignores_the_amount",),
