@@ -195,8 +195,8 @@ def refusal_costs_nothing(history: History) -> Witnesses:
     "segment (file) of the commit log. If the broker has answered the batch with SEND_OK, the stored batch is complete. Of any other "
     "batch, a crash may leave only the first messages. The check of this clause judges the positions of the messages, and that a crash "
     "leaves only a beginning of the batch. P-REC-2 checks that an acknowledged batch is complete after a kill, and P-REC-3 after a power "
-    "loss under SYNC_FLUSH. No check judges this after a power loss under ASYNC_FLUSH, which may destroy acknowledged messages "
-    "(P-FLUSH-5).",
+    "loss under SYNC_FLUSH. Exception: under ASYNC_FLUSH, a power loss may destroy acknowledged messages (P-FLUSH-5), and so may also "
+    "leave only the first messages of an acknowledged batch.",
     source=COMMITLOG + "#asyncPutMessages",
     mutants=("batch_split",),
     upstream="broken under DLedger",
