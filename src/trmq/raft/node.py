@@ -18,7 +18,6 @@ from trmq.credentials import Credentials
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import Host
 from trmq.runtime.signals import Broadcast, Signal
-from trmq.wire.headers import controller as headers
 
 from .core import Change, Raft, Ready
 from .election import Timeouts
@@ -93,7 +92,7 @@ class Node:
         """The group as it is configured. `peers.group` has the present members."""
         election_s = raft.election.timeouts.election
         self.peers = Peers(host, nursery, group, self._on_message, self._on_lost, RaftMessage, credentials, election_s, self._check)
-        self.peers.on_sender = self._locate
+        self.peers.on_members_list = self._correct_addresses
         self._nursery = nursery
         self._journal = journal
         self._writes: deque[tuple[float, float]] = deque(maxlen=RECENT_WRITES)  # when each began and ended
@@ -347,32 +346,33 @@ class Node:
             return
         group = self.peers.group
         self._journal.committed = group
-        for removed in self._journal.added_again.keys() - group.addresses.keys():
-            del self._journal.added_again[removed]
         if group.addresses != self._known_to_operator.addresses:
             self._known_to_operator = group
             log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
 
-    def _locate(self, header: headers.RaftMessage) -> None:
-        """Learn from its first message where a member runs whose id was added again, if the configuration has its former address.
+    def _correct_addresses(self, sender: str, senders_list: str) -> None:
+        """Replace an outdated address from the configuration by the one in the log, if the member `sender` uses that one too.
 
-        Example: n2's machine was replaced by one with another address, and this node's file was not updated. If n2 names the saved
-        address, this node uses that one. If n2 names the address in the file, the operator has moved it back.
+        Example: n2 was removed, and added again at another address, but nobody has updated this node's file. The log alone cannot prove
+        that, because the operator may have moved n2 back. Neither can n2: its former machine may have started again, with an old log.
+        An address that the operator has just edited always stays.
         """
-        member = header.sender
-        saved = self._journal.added_again.get(member)
-        if saved is None or header.group != self.group.name:
+        if self._members is None:
             return
-        committed = self._journal.committed
-        moved = attrs.evolve(committed, addresses=committed.addresses | {member: saved})
-        senders_entries = header.peers[:LIST_MAX].split(";")
-        if moved.entry(member) in senders_entries:
-            del self._journal.added_again[member]
-            self._journal.committed = moved
-            self.peers.use(self._group_with(self._members), changed=self._members is not None)
-            self._use_members()
-        elif self.group.entry(member) in senders_entries:
-            del self._journal.added_again[member]
+        logged = self.group.with_peers(";".join(self._members))
+        senders_entries = senders_list.split(";")
+        corrected = {
+            member: address
+            for member, address in logged.addresses.items()
+            if member in self._journal.unedited
+            and member not in (self.group.me, sender)
+            and address != self.peers.group.addresses[member]
+            and logged.entry(member) in senders_entries
+        }
+        if corrected:
+            committed = self._journal.committed
+            self._journal.committed = attrs.evolve(committed, addresses=committed.addresses | corrected)
+            self.peers.use(self._group_with(self._members), changed=True)
 
     def _group_with(self, members: tuple[str, ...] | None) -> Group:
         """Return the group with this list from the log, or for None the group that counts without such a list.

@@ -76,8 +76,8 @@ class Peers(Service):
         self.use(group, changed=False)
         self.undecided = False
         """The last change of the list may not be committed. A member that it removes can still be elected, and then undoes the change."""
-        self.on_sender: Callable[[RaftMessage], None] = lambda header: None
-        """Gets the header of each readable message for this member, before the sender's list is compared. It may call `use`."""
+        self.on_members_list: Callable[[str, str], None] = lambda member, peers: None
+        """Gets the id and the list of a member whose message is accepted although its list differs. It may call `use`."""
         self._other_addresses: dict[str, Address] = {}
         """The addresses of peers that `group` lacks. A controller keeps at most one, which its log does not have yet. A voter keeps all
         addresses of its view."""
@@ -208,12 +208,13 @@ class Peers(Service):
         if (message.sender, message.to) != (header.sender, self.group.me):
             self._complain(conn, f"its message is for {message.to[:100]}: correct the addresses in {self.group.keys}Peers")
             return
-        self.on_sender(header)
         if (problem := self._mismatch(header, message)) is not None:
             self._complain(conn, problem)
             return
         if header.sender in self.group.addresses:
             self._incoming[header.sender] = conn
+            if header.peers != self._header.peers:
+                self.on_members_list(header.sender, header.peers[:LIST_MAX])
         self._on_message(message)
 
     def _mismatch(self, header: RaftMessage, message: Message) -> str | None:

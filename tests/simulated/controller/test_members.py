@@ -354,33 +354,41 @@ async def add_an_id_again_elsewhere(rig):
 async def test_a_node_with_an_older_file_finds_an_id_that_was_added_again_elsewhere(autojump_clock, caplog, restarts, seed):
     async with controllers(seed, 3) as rig:
         leader, kept, moved, peers = await add_an_id_again_elsewhere(rig)
-        rig.world.net.cut(kept, "elsewhere")  # until its last start, the node does not hear where that id runs
         for _ in range(restarts):
+            caplog.clear()
             rig.crash(kept)
             await rig.start(kept)
-            await trio.sleep(2)
-        rig.world.net.heal()
-        caplog.clear()
-        rig.crash(leader)  # the majority now needs both other nodes
-        assert await rig.leader() in (kept, moved)
+            await trio.sleep(5)
         assert rig.controllers[kept].node.peers.group.peers == peers
         assert f"set controllerDLegerPeers={peers}" in caplog.text
+        rig.crash(leader)  # the majority now needs both other nodes
+        assert await rig.leader() in (kept, moved)
 
 
-async def test_a_copy_at_the_former_address_is_ignored_after_all_files_were_edited(autojump_clock, seed):
-    """The old machine of a moved node starts again. Its Raft log is outdated, so its vote must not count."""
+async def test_an_edited_address_stays_while_another_node_still_has_the_former_one(autojump_clock, seed):
+    """The operator edits one file after the other. If the nodes kept each other's old address, they would miss the moved node."""
+    async with controllers(seed, 3) as rig:
+        _, kept, _, peers = await add_an_id_again_elsewhere(rig)
+        edited = peers.replace("-elsewhere:", "-third:")
+        rig.crash(kept)
+        await start_controller(rig.world, rig.nursery, kept, running=rig.controllers, controller_peers=edited)
+        await trio.sleep(5)
+        assert rig.controllers[kept].node.peers.group.peers == edited
+
+
+async def test_the_former_machine_of_a_node_that_has_moved_back_is_ignored(autojump_clock, seed):
+    """That machine's Raft log is outdated, so its vote must not count, although the other node's log has its address."""
     async with controllers(seed, 3) as rig:
         _, kept, moved, peers = await add_an_id_again_elsewhere(rig)
         rig.world.host("elsewhere").crash()
         for name in rig.names:
             rig.crash(name)
-        edited = peers.replace("-elsewhere:", "-third:")
-        await start_controller(rig.world, rig.nursery, kept, running=rig.controllers, controller_peers=edited)
+        await rig.start(kept)
         await start_controller(
             rig.world, rig.nursery, "elsewhere", running=rig.controllers, controller_peers=peers, controller_self_id=moved
         )
         await trio.sleep(20)
-        assert rig.controllers[kept].node.peers.group.peers == edited
+        assert rig.controllers[kept].node.peers.group.peers == listed("012")
         assert not any(one.node.raft.settled for one in rig.controllers.values())
 
 

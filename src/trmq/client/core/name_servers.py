@@ -386,9 +386,9 @@ class NameServers:
         if (rest := without_groups(route, self.generations.stale(route.broker_datas))).broker_datas:
             return rest
         problem = (
-            f"{NO_NAME_SERVER} with the current brokers of {min(stale)}, only with those from before its forced switch to another site"
+            f"{NO_NAME_SERVER} with the current brokers of {min(stale)}, only with those from before its forced switch to other voters"
         )
-        remedy = "check the name servers of the new site, or restart this client and its proxy if that site is gone for good"
+        remedy = "check the name servers of the new voters, or restart this client and its proxy if those voters are gone for good"
         raise ConnectionLost(f"{problem}: {remedy}", definite=True)
 
     async def _best_route(self, fields: Mapping[str, str]) -> TopicRouteData | None:

@@ -78,8 +78,8 @@ async def check_access(new: BrokerGroup, models: Sequence[BrokerGroup], *, was_i
         if stricter and "true" not in (new.config.get(key), new.config.get("aclEnable")):
             switch = key if key in new.config else "aclEnable"  # Apache's releases before ACL 2.0
             raise ConfigError(
-                f"nothing was changed: {new.name} would allow what {stricter[0]} forbids, because its access control is off; start it with "
-                f"{switch}=true"
+                f"nothing was changed: {new.name} would allow what {stricter[0]} forbids, because its setting {switch} is off; start it "
+                f"with {switch}=true"
             )
     guarded = [model for model in models if model.config.get(AUTHENTICATION) == "true"]
     if new.config.get(AUTHENTICATION) != "true" or not guarded:

@@ -26,7 +26,7 @@ def check_recall(store: Store, topic: TopicConfig | None, command: Command, hand
     """The drain's own recalls pass. Raises `RemoteProtocolError` or `WouldBlock`."""
     if MOVED not in command.ext and _may_have_moved(store, topic, handle):
         why = (
-            f"a drain of {handle.broker_name} has moved the message to another broker group, which will still deliver it: let its "
+            f"a drain of {handle.broker_name} has moved the message to another broker group, which may still deliver it: let its "
             "consumers ignore it"
         )
         raise RemoteProtocolError(f"recall failed, {why}", ResponseCode.ILLEGAL_OPERATION)
