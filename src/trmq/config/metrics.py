@@ -13,11 +13,13 @@ EXPORTERS = ("DISABLE", "OTLP_GRPC", "PROM", "LOG")
 
 @attrs.frozen(kw_only=True)
 class MetricsConfig(TlsConfig):
-    metrics_port: int = f.whole(-1, "port of /metrics and the probes, with any metricsExporterType; 0 picks a free port", -1, 65535)
+    metrics_port: int = f.whole(
+        -1, "port of /metrics and the probes, with any metricsExporterType; 0 picks a free port; -1: none, except with PROM", -1, 65535
+    )
     metrics_exporter_type: str = f.text(
         "DISABLE", "PROM serves metrics at metricsPromExporterPort; OTLP_GRPC sends them to metricsGrpcExporterTarget"
     )
-    metrics_prom_exporter_port: int = f.whole(5557, "port of /metrics if metricsExporterType is PROM", 0, 65535)
+    metrics_prom_exporter_port: int = f.whole(5557, "port of /metrics if metricsExporterType is PROM and metricsPort is -1", 0, 65535)
     metrics_prom_exporter_host: str = f.text("", "address of the metrics port; empty: the server's address")
     metrics_label: str = f.text("", "labels of all metrics, as name:value,name:value")
     metrics_label_extra: str = f.text(

@@ -12,13 +12,19 @@ from .controller import ControllerConfig
 class NamesrvConfig(ControllerConfig):
     bind_address: str = f.text("127.0.0.1", "address to listen on")
     listen_port: int = f.whole(9876, "port for clients and brokers; 0 picks a free port", 0, 65535)
-    kv_config_path: str = f.path("", "file of the KV configuration; empty: kvConfig.json in the name server's directory")
+    kv_config_path: str = f.path(
+        "", "file of the KV configuration, in the name server's directory; only the file name of a path counts; empty: kvConfig.json"
+    )
     config_store_path: str = f.path(
-        "", "file that saves the changes by admin commands; empty: updated-config.json in the name server's directory"
+        "",
+        "file that saves the changes by admin commands, in the name server's directory; only the file name of a path counts; "
+        "empty: updated-config.json",
     )
     order_message_enable: bool = f.flag(False, "put orderTopicConf into route answers")
     return_order_topic_config_to_broker: bool = f.flag(True, "tell brokers which topics are ordered")
-    support_acting_master: bool = f.flag(False, "if a broker group has no master, show the slave with the lowest id as its master")
+    support_acting_master: bool = f.flag(
+        False, "if a group of Apache's brokers with enableSlaveActingMaster has no master, show the slave with the lowest id as its master"
+    )
     balancer_addresses: str = f.group_endpoints(
         "routes contain these load balancers in place of the brokers of a broker group: a=host:port;b=host:port"
     )
@@ -26,11 +32,11 @@ class NamesrvConfig(ControllerConfig):
         False, "notify the brokers of a broker group when the lowest broker id in the group changes"
     )
     enable_all_topic_list: bool = f.flag(True, "answer requests for the list of all topics")
-    enable_topic_list: bool = f.flag(True, "answer requests for other topic lists, such as the topics of one cluster")
-    need_wait_for_service: bool = f.flag(False, "answer 'not ready' instead of 'no route' for a while after the start")
+    enable_topic_list: bool = f.flag(True, "answer requests for the topics of one cluster, and for the lists of unit topics")
+    need_wait_for_service: bool = f.flag(False, "answer each request for a route with 'not ready' for a while after the start")
     wait_seconds_for_service: int = f.whole(45, "seconds for which needWaitForService applies")
     delete_topic_with_broker_registration: bool = f.flag(
-        False, "delete the routes of topics that a broker no longer registers (only for a broker with fewer than 10,000 topics)"
+        False, "delete the routes of topics that a master no longer registers, if it has fewer than 10,000 topics and no static topic"
     )
     config_black_list: str = f.text(
         "configBlackList;configStorePath;kvConfigPath", "settings that no admin command may change, separated by ';'"

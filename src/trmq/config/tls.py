@@ -22,7 +22,8 @@ class TlsConfig:
     tls_mode: str = f.choice(
         "permissive",
         MODES,
-        "enforcing: only TLS; permissive: both plain connections and, if a certificate is set, TLS",
+        "enforcing: only TLS, except at the metrics port and for replication with haTrustedAddresses; permissive: plain connections, and "
+        "TLS if a certificate is set (the gRPC port otherwise makes a self-signed one); disabled: no TLS",
         key="tls.server.mode",
     )
     tls_cert_path: str = f.text("", "PEM file with the server's certificate, and then its chain", key="tls.server.certPath")
