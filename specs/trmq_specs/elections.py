@@ -3,7 +3,8 @@
 A broker group may switch its master automatically (ref:articles#deployment-modes). In *controller mode*, a controller chooses the master
 (`enableControllerMode`). In *Raft mode*, the brokers vote (`enableDLegerCommitLog`); the details below each clause call this mode "vote".
 Each election begins an *epoch*: the part of the commit log that one master writes. A record is *committed* when every broker that can be
-elected next has it. A send gets a success code only for a committed record, and consumers read only committed records.
+elected next has it. A send that waits for replication, as sends do by default, gets a *success code* (an answer such as SEND_OK, which says
+that the message is stored) only for a committed record. Consumers read only committed records.
 
 A broker group is *whole* when no fault is active and all its brokers have caught up with one master. Many clauses apply only if the group
 *survives* its faults. The table shows which faults the group survives between two moments at which it is whole:
@@ -16,26 +17,26 @@ A broker group is *whole* when no fault is active and all its brokers have caugh
 | lost disk | one, and no other fault | one, with any faults of the first two rows |
 | damaged files (see the page `damage`) | the files of one broker, with any faults of the first two rows | the same as in controller mode |
 
-The controller's nodes and the name servers may also have the faults of the first row, and power cuts. In Raft mode with ASYNC_FLUSH, a
-machine must take at least 5 s to restart after a power cut, so that the other brokers have elected a master by then. A fault may last
-longer than the retention time. The affected broker then copies the log again.
+The controller's nodes and the name servers may also have power cuts, and the faults in the first row of the table above. In Raft mode with
+ASYNC_FLUSH, a machine must take at least 5 s to restart after a power cut, so that the other brokers have elected a master by then. A fault
+may last longer than the retention time. The affected broker then copies the master's log again.
 
 **Not promised**:
 
 - Even a record that was acknowledged or read may be lost, if faults follow that the broker group does not survive (P-EL-R2). The table on
   this page lists the faults that a group survives.
-- A record or a change of metadata from before a forced switch may be lost. In a *forced switch*, an operator makes other brokers the voters
-  without the help of a master. This counts as a fault that the group does not survive. The page `sites` says what is promised after a
-  forced switch.
+- A record or a change of metadata from before a forced switch may be lost. In a *forced switch* (`trmq ha switch --force`), an operator
+  makes other brokers the voters without the help of a master. A forced switch counts as a fault that the group does not survive. The page
+  `sites` says what is promised after a forced switch.
 - The clauses of this page promise nothing about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a
   send with `WAIT=false`.
-- A broker group may have no master while every member of the SyncStateSet is down, or after all members have lost their disks. Under
-  Apache's controller, a new master is the only member of the set until a slave has caught up. That is so even if the new master never
-  begins to serve.
+- In controller mode, a broker group may have no master while every member of its SyncStateSet (the master and the slaves that are in sync
+  with it) is down, or after all members have lost their disks. Under Apache's controller, a new master is the only member of the set until
+  a slave has caught up. That is so even if the new master never begins to serve.
 - While a master runs with a full disk, its broker group may fail to elect a new master.
-- After a majority of the voters has lost its disks, the broker group may have no master until an operator confirms the possible loss
-  (P-SITE-5).
-- A message may be stored even though its send got no success code (P-EL-R1).
+- After a majority of the voters has lost its disks, the broker group may have no master until an operator confirms the possible loss of
+  messages with `trmq ha switch --force` (P-SITE-5).
+- A message may be stored even though its send got no success code, such as SEND_OK (P-EL-R1).
 - If the master is an Apache broker, a change of a topic, a consumer group or an offset may be lost, and that master may not know of earlier
   changes.
 """
@@ -256,7 +257,7 @@ class LogDamaged(FeatureEvent):
 
 @dataclass
 class Survival:
-    """Model: the table of faults on this page. A record is promised if it was sent or read after the time `promised_from`."""
+    """Model: the faults that a broker group survives. The group must keep each record sent or read after the time `promised_from`."""
 
     group: GroupFormed
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
@@ -383,10 +384,11 @@ def one_master_per_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-EL-2",
-    "A master saves its epoch durably before it begins to serve. In the logs at the end of a run, each acknowledged record lies in an "
-    "epoch of the master that acknowledged it. This covers the records that the broker group must keep (P-EL-4). Exception: a record may "
-    "lie in another master's epoch if the acknowledging master recognised the send as a retry with its duplicate window, and answered "
-    "with the position of the first copy.",
+    "An elected master saves its epoch (the number of its election, with the log offset at which its records begin) durably before it "
+    "begins to serve. In the logs at the end of a test run, each acknowledged record lies in an epoch of the master that acknowledged it. "
+    "This covers the records that the broker group must keep (P-EL-4). Exception: a record may lie in another master's epoch if the master "
+    "that acknowledged it recognised the send as a retry, for example with its duplicate window (a list of recent message ids), and "
+    "answered with the position of the first copy.",
     source="ref:ha-semantics#P-EP-1",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
     modes=ELECTED,
@@ -406,8 +408,9 @@ def records_carry_their_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-EL-3",
-    "If the logs of two brokers both have records of the same epoch, that epoch starts at the same offset in both logs. The two logs are "
-    "also equal byte for byte up to the offset at which the epoch first ends in one of them.",
+    "If the logs of two brokers both have records of the same epoch (the part of the commit log that one elected master wrote), that epoch "
+    "starts at the same offset in both logs. The two logs are also equal byte for byte up to the offset at which the epoch first ends in "
+    "one of them.",
     source="ref:ha-semantics#P-EP-2, #P-RAFT-3",
     upstream="two masters can write under one epoch number (ref:ha#H15)",
     modes=ELECTED,
@@ -431,9 +434,12 @@ def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
 
 @clause(
     "P-EL-4",
-    "If a send got a success code, every broker of the broker group has the message in its queue at the end of the run. The message has "
-    "the queue offset and the log offset that the master's answer named. This requires that the broker group survives the faults after "
-    "the send (the page `elections` lists the faults that a group survives).",
+    "If a send got a success code (such as SEND_OK), every broker of the broker group has the message in its queue at the end of the test "
+    "run. The message has the queue offset and the log offset that the master's answer named. This requires that the broker group survives "
+    "the faults after the send (the page `elections` lists the faults that a group survives). Exception: a broker need not have a message "
+    "that retention has deleted. Exception: the promise does not apply to a message with the property WAIT=false, with which the producer "
+    "asks the master not to wait. Exception: in controller mode, the promise does not apply under allAckInSyncStateSet=false or "
+    "enableElectUncleanMaster=true.",
     source="ref:ha-semantics#P-RAFT-4, #P-EP-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), nor after power cuts under DLedger (ref:ha#H28)",
     modes=ELECTED,
@@ -458,9 +464,10 @@ def acknowledged_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-5",
-    "If a consumer has read a record from a master or a slave, the record is still in the queue at the end of the run, with the same "
+    "If a consumer has read a record from a master or a slave, the record is still in the queue at the end of the test run, with the same "
     "queue offset and log offset. This requires that the broker group survives the faults after the read (the page `elections` lists the "
-    "faults that a group survives).",
+    "faults that a group survives). Exception: a record need not be in the queue after retention has deleted it. Exception: in controller "
+    "mode, the promise does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
     source="ref:ha-semantics#P-RAFT-5, #P-RAFT-7, #P-SSS-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), and DLedger commits old records by count (ref:ha#H30)",
     modes=ELECTED,
@@ -483,10 +490,11 @@ def read_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-6",
-    "In Raft mode, a majority of the voters has a record when the producer gets its success code. Under SYNC_FLUSH, the copies of these "
-    "voters are durable. Exception: a broker that has lost data, or has a damaged log, counts as having an acknowledged record until all "
-    "faults have ended and all brokers have caught up. This requires that the broker group survives its faults (the page `elections` "
-    "lists the faults that a group survives).",
+    "In Raft mode, a majority of the voters has a record when the producer gets a success code (such as SEND_OK) for that record. Under "
+    "SYNC_FLUSH, the copies of these voters are durable. Exception: a broker that has lost data (by a lost disk, or a power cut under "
+    "ASYNC_FLUSH), or has a damaged log, counts as having an acknowledged record until all faults have ended and all brokers have caught "
+    "up. This requires that the broker group survives its faults (the page `elections` lists the faults that a group survives). Exception: "
+    "the promise does not apply to a message with the property WAIT=false, with which the producer asks the master not to wait.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -506,10 +514,13 @@ def a_majority_has_it(history: History) -> Witnesses:
 
 @clause(
     "P-EL-7",
-    "Every member of the controller's SyncStateSet has every acknowledged record, from the moment at which it is added to the set. Under "
-    "SYNC_FLUSH, the member's copy is durable. Exception: a member of the SyncStateSet may lack an acknowledged record if the member has "
-    "lost data, or its log was damaged, since the last moment at which no fault was active and all brokers had caught up. This requires "
-    "that the broker group survives its faults (the page `elections` lists the faults that a group survives).",
+    "In controller mode, every member of the SyncStateSet (the master and the slaves that are in sync with it) has every acknowledged "
+    "record, from the moment at which it is added to the set. Under SYNC_FLUSH, the member's copy is durable. Exception: a member of the "
+    "SyncStateSet may lack an acknowledged record if the member has lost data (by a lost disk, or a power cut under ASYNC_FLUSH), or its "
+    "log was damaged, since the last moment at which no fault was active and all brokers had caught up. This requires that the broker "
+    "group survives its faults (the page `elections` lists the faults that a group survives). Exception: the promise does not apply to a "
+    "message with the property WAIT=false, with which the producer asks the master not to wait. Exception: the promise does not apply "
+    "under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
     source="ref:ha-semantics#P-SSS-2",
     upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
     modes=CONTROLLER,
@@ -541,9 +552,12 @@ def members_have_everything(history: History) -> Witnesses:
 
 @clause(
     "P-EL-8",
-    "The SyncStateSet always contains the group's master, and each change of the set increases the set's epoch. A new master comes from "
-    "the set, and has a higher master epoch than the previous master. If trmq's controller elects a trmq broker, the election removes no "
-    "member from the set.",
+    "In controller mode, the SyncStateSet (the master and the slaves that are in sync with it) always contains the broker group's master, "
+    "and each change of the set increases the set's epoch (its version number). A new master comes from the set, and has a higher master "
+    "epoch (the number of its election) than the previous master. If trmq's controller elects a trmq broker, the election removes no "
+    "member from the set. Exception: a new master may come from outside the SyncStateSet, and is then its only member, in three cases: in "
+    "the broker group's first election, under enableElectUncleanMaster=true, and after an operator has removed all members of the set with "
+    "`trmq ha forget`.",
     source="ref:ha-semantics#P-SSS-1, #P-CTL-1",
     upstream="an election leaves the winner alone in the set (ref:ha#5.4)",
     modes=CONTROLLER,
@@ -568,10 +582,12 @@ def the_set_changes_in_order(history: History) -> Witnesses:
 
 @clause(
     "P-EL-9",
-    "After a new master has begun to serve, no master of an earlier epoch gives a success code to a send that begins later. Exception: a "
-    "master of an earlier epoch may give a success code to a retry whose first copy it has already committed (P-EL-4). Exception: a "
-    "master of an earlier epoch may give success codes if an operator has replaced the voters in a forced switch, and this master has not "
-    "heard of the switch (P-SITE-3).",
+    "After a new master has begun to serve, no master of an earlier epoch (an earlier election) gives a success code (such as SEND_OK) to "
+    "a send that begins later. Exception: a master of an earlier epoch may give a success code to a retry whose first copy it has already "
+    "committed (P-EL-4). Exception: a master of an earlier epoch may give success codes if an operator has replaced the voters in a forced "
+    "switch (`trmq ha switch --force`), and this master has not heard of the switch (P-SITE-3). Exception: the promise does not apply to a "
+    "message with the property WAIT=false, with which the producer asks the master not to wait. Exception: in controller mode, the promise "
+    "does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
     source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -594,8 +610,9 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
 @clause(
     "P-EL-10",
     f"Within {HEALS_S:g} s after the last fault has ended, all brokers of the broker group have caught up with one master, and a producer "
-    "gets a success code for a send. When the sends stop, the logs of all brokers become equal, and every broker serves all messages of "
-    "its queue.",
+    "gets a success code (such as SEND_OK) for a send. When the sends stop, the logs of all brokers become equal, and every broker serves "
+    "all messages of its queue. Exception: a broker group may wait for an operator if a majority of its voters, or all members of its "
+    "SyncStateSet, have lost their disks.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -617,8 +634,11 @@ def the_group_heals(history: History) -> Witnesses:
 
 @clause(
     "P-EL-11",
-    "A consumer group eventually gets every message whose send got a success code. This requires that the broker group survives the "
-    "faults after the send (the page `elections` lists the faults that a group survives).",
+    "A consumer group eventually gets every message whose send got a success code (such as SEND_OK). This requires that the broker group "
+    "survives the faults after the send (the page `elections` lists the faults that a group survives). Exception: a consumer group need "
+    "not get a message that retention has deleted, that its filter excludes, or that lies before the offset at which the group starts. "
+    "Exception: the promise does not apply to a message with the property WAIT=false, with which the producer asks the master not to wait. "
+    "Exception: in controller mode, the promise does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
     source="ref:articles#consuming",
     kind="eventually",
     modes=ELECTED,
@@ -638,10 +658,12 @@ def the_consumers_get_everything(history: History) -> Witnesses:
 
 @clause(
     "P-EL-12",
-    "If a change of a topic, a consumer group or a consumer offset got a success code, the newest master never shows an older value. This "
-    "requires that the broker group survives the faults after the change (the page `elections` lists the faults that a group survives). "
-    "Exception: a change that got no success code may still take effect at any time. Exception: if a commit of an offset got no success "
-    "code, a slave may lower that offset to the end of its queue or, after a change of master, to the offset where the logs may differ.",
+    "If a master has confirmed a change of a topic, a consumer group or a consumer offset, the newest master of that broker group never "
+    "shows an older value. This requires that the broker group survives the faults after the change (the page `elections` lists the faults "
+    "that a group survives). Exception: a change that no master has confirmed may still take effect at any time. Exception: if no master "
+    "has confirmed a consumer's commit of an offset, a slave may lower that offset to the end of its queue or, after a change of master, "
+    "to the offset from which the logs of the old and the new master may differ. Exception: the promise does not apply while one of "
+    "Apache's brokers is the master.",
     source="ref:ha#3",
     upstream="slaves copy topics, consumer groups and offsets every few seconds, so a new master may lack the last changes",
     modes=ELECTED,
@@ -676,8 +698,12 @@ def answered_changes_are_kept(history: History) -> Witnesses:
 
 @clause(
     "P-EL-13",
-    "When a slave truncates its log, it never removes its copy of a record whose send got a success code. This requires that the broker "
-    "group survives the faults after the send (the page `elections` lists the faults that a group survives).",
+    "When a slave truncates its log, it never removes its copy of a record whose send got a success code (such as SEND_OK). This requires "
+    "that the broker group survives the faults after the send (the page `elections` lists the faults that a group survives). Exception: a "
+    "slave may remove acknowledged records in order to copy them from its master again, if its own log is damaged or lacks the broker "
+    "group's older records. Exception: a slave deletes its whole log if that log ends before its master's log begins. Exception: the "
+    "promise does not apply to a message with the property WAIT=false, with which the producer asks the master not to wait. Exception: in "
+    "controller mode, the promise does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
     source="ref:ha-semantics#P-EP-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=ELECTED,
@@ -695,10 +721,11 @@ def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
 
 @clause(
     "P-EL-14",
-    f"In a group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut off. The "
-    "group must have been whole before: no fault was active, and all brokers had caught up. A send also gets SEND_OK within that time in "
-    "three other cases: at the new master after a leadership transfer, while all slaves are slow, and in Raft mode while the master's "
-    "replication port is blocked. If a single slave is slow, it delays no send after that time.",
+    f"In a broker group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut "
+    "off. The group must have been whole before: no fault was active, and all brokers had caught up. A send also gets SEND_OK within that "
+    "time in three other cases: at the new master after a leadership transfer, while all slaves are slow, and in Raft mode while the "
+    "master's replication port is blocked. If a single slave is slow, it delays no send after that time. Exception: in controller mode, a "
+    "send need not get SEND_OK if inSyncReplicas or minInSyncReplicas is a number above the number of brokers that still work.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -713,9 +740,12 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
 
 @clause(
     "P-EL-15",
-    "A group of three or more brokers keeps its master while one slave is dead, paused or cut off. No other broker leaves the "
-    "SyncStateSet during that fault. Without any fault, each send gets SEND_OK. All this applies if no broker is configured as the "
-    "preferred master, and the group was whole before: no fault was active, and all brokers had caught up.",
+    "A broker group of three or more brokers keeps its master while one slave is dead, paused or cut off. In controller mode, no other "
+    "broker leaves the SyncStateSet (the master and the slaves that are in sync with it) during that fault. Without any fault, each send "
+    "gets SEND_OK. All this applies if no broker is configured as the preferred master, and the group was whole before: no fault was "
+    "active, and all brokers had caught up. Exception: the master may transfer leadership to a slave for another reason: an operator has "
+    "run `trmq ha transfer`, the master is unhealthy (P-HEAL-9), leader balancing (masterSpreadNumber) moves the role, or the slave has "
+    "older records that the master lacks.",
     source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
     modes=ELECTED,
     mutants=("a_master_ignores_its_majority",),
@@ -728,8 +758,10 @@ def a_sound_master_stays(history: History) -> Witnesses:
 @clause(
     "P-EL-16",
     "In controller mode, at least inSyncReplicas brokers have a record when the producer gets its SEND_OK. Exception: a broker that has "
-    "lost data counts as having an acknowledged record until all faults have ended and all brokers have caught up. This requires that the "
-    "broker group survives its faults (the page `elections` lists the faults that a group survives).",
+    "lost data (by a lost disk, or a power cut under ASYNC_FLUSH) counts as having an acknowledged record until all faults have ended and "
+    "all brokers have caught up. This requires that the broker group survives its faults (the page `elections` lists the faults that a "
+    "group survives). Exception: the promise does not apply to a message with the property WAIT=false, with which the producer asks the "
+    "master not to wait.",
     source="ref:ha#4.6",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=CONTROLLER,
@@ -744,10 +776,11 @@ def enough_brokers_have_it(history: History) -> Witnesses:
 
 @clause(
     "P-EL-17",
-    "In Raft mode, a master commits its log only up to a record that is of its own epoch, and that a majority of the voters has. The "
-    "master commits only while it knows of no later term. Under SYNC_FLUSH, the copies of that majority are durable. Exception: a broker "
-    "that has lost data counts as having a committed record until all faults have ended and all brokers have caught up. This requires "
-    "that the broker group survives its faults (the page `elections` lists the faults that a group survives).",
+    "In Raft mode, a master commits its log only up to a record that is of its own epoch (a record that it has written since its "
+    "election), and that a majority of the voters has. The master commits only while it knows of no later term (no later election). Under "
+    "SYNC_FLUSH, the copies of that majority are durable. Exception: a broker that has lost data (by a lost disk, or a power cut under "
+    "ASYNC_FLUSH) counts as having a committed record until all faults have ended and all brokers have caught up. This requires that the "
+    "broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-5",
     upstream="DLedger commits old records by count (ref:ha#H30)",
     modes=VOTE,
@@ -774,14 +807,15 @@ def has_no_heir(history: History, served: MajorityServed) -> bool:
 
 @clause(
     "P-EL-18",
-    f"A broker group accepts a send and delivers the message within {HEALS_S:g} s after a majority of its brokers and its controller are "
-    "free of faults again. This is true whatever faults came before, and although the other brokers stay dead, paused, cut off or slow. A "
-    "slow broker may remain the master. Exception: a broker group need not serve again if its fault-free majority of brokers includes a "
-    "new voter that has not yet reached all other voters. Exception: a broker group need not serve again if its fault-free majority "
-    "includes a broker that has lost data since the last moment at which no fault was active and all brokers had caught up. Exception: a "
-    "broker group need not serve again if its fault-free majority includes a voter that has not caught up with a commit since its last "
-    "power cut under ASYNC_FLUSH. Exception: a broker group need not serve again if its last master is dead, paused or cut off, and this "
-    "master's SyncStateSet contains no broker of the group's fault-free majority.",
+    f"A broker group accepts a send and delivers the message within {HEALS_S:g} s after a majority of its brokers is free of faults again, "
+    "and in controller mode its controller too. This is true whatever faults came before, and although the other brokers stay dead, "
+    "paused, cut off or slow. A slow broker may remain the master. Exception: a broker group need not serve again if its fault-free "
+    "majority of brokers includes a new voter that has not yet reached all other voters. Exception: a broker group need not serve again if "
+    "its fault-free majority includes a broker that has lost data (by a lost disk, or a power cut under ASYNC_FLUSH) since the last moment "
+    "at which no fault was active and all brokers had caught up. Exception: a broker group need not serve again if its fault-free majority "
+    "includes a voter that has not caught up with a master's committed log since its last power cut under ASYNC_FLUSH. Exception: in "
+    "controller mode, a broker group need not serve again if its last master is dead, paused or cut off, and this master's SyncStateSet "
+    "(the master and the slaves that are in sync with it) contains no broker of the group's fault-free majority.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     upstream="not compared",
@@ -801,9 +835,11 @@ def a_sound_majority_serves(history: History) -> Witnesses:
 
 @clause(
     "P-EL-19",
-    "A broker's list of epochs correctly gives the epoch of each byte that is still in the log, and the end of that epoch. The list also "
-    "records each forced switch (see the page `sites`). The broker can read the list back from its own file, and from the file of an "
-    "Apache broker. It refuses a damaged file in which the list has changed.",
+    "A broker's list of epochs correctly gives the epoch of each byte that is still in the log, and the end of that epoch. An epoch is the "
+    "part of the commit log that one elected master wrote. The list also records each forced switch (an operator's change of the voters "
+    "with `trmq ha switch --force`). The broker can read the list back from its own file, and from the file of an Apache broker. The "
+    "broker refuses a damaged file in which the list has changed. Exception: a broker may accept a damaged file of epochs if the checksum "
+    "in that file is 0, which means in Apache's format that the file has no checksum.",
     source="ref:ha#4.3",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15), and a truncation leaves a stale end (ref:ha#H16)",
     modes=ELECTED,
@@ -823,8 +859,13 @@ def epochs_describe_the_log(history: History) -> Witnesses:
 
 @clause(
     "P-EL-20",
-    "A slave truncates its log exactly at the offset where the log diverges from its master's log. The slave finds that offset by "
-    "comparing the epochs of the two logs. Only if its log has no epoch at all does it compare the records instead.",
+    "In a broker group with elections, a slave truncates its log exactly at the offset where the log diverges from its master's log. The "
+    "slave finds that offset by comparing the epochs of the two logs (an epoch is the part of a log that one elected master wrote). The "
+    "slave compares the records instead only if its log has no epoch at all. Exception: a slave whose diverged log has no epoch does not "
+    "truncate that log, but waits for an operator to run `trmq store resync --master-too`. Exception: a slave deletes its whole log and "
+    "copies its master's log again if the two logs diverge before the slave's oldest record, or if a forced switch (`trmq ha switch "
+    "--force`) has undone the deletion or the purge of a topic. Exception: a slave does not truncate its log while its disk has no room to "
+    "save the removed records in a file.",
     source="ref:ha#4.4",
     upstream="two masters can write under one epoch number (ref:ha#H15)",
     modes=ELECTED,
@@ -838,9 +879,11 @@ def epochs_find_the_divergence(history: History) -> Witnesses:
 
 @clause(
     "P-EL-21",
-    "A slave lets its consumers read each piece of the log that it has copied as soon as its master has committed that whole piece, and "
-    "no sooner. The slave acknowledges each piece to the master until it learns of a later election. After that, it acknowledges nothing "
-    "to that master.",
+    "In a broker group with elections, a slave lets its consumers read each piece of the log that it has copied as soon as it learns that "
+    "its master has committed that whole piece, and no sooner. A piece is the group of records that the slave appends to its log at once. "
+    "The slave acknowledges each piece to the master until it learns of a later election. After that, it acknowledges nothing to that "
+    "master. Exception: if a slave has more than 10,000 uncommitted pieces of the log, its consumers may get the oldest of these pieces "
+    "later than their commit.",
     source="ref:ha#4.2",
     upstream="not compared",
     modes=ELECTED,
@@ -858,11 +901,15 @@ def slaves_follow_the_commit(history: History) -> Witnesses:
 
 @clause(
     "P-EL-22",
-    "An elected master refuses a send in only three cases. First, it has been replaced as the master, or is transferring leadership. "
-    "Second, it has too few replicas: the SyncStateSet has fewer than minInSyncReplicas members, or the master lacks a majority of the "
-    "voters after its first commit. Third, it has lost a member of its SyncStateSet, and has not reached the controller for one "
-    "heartbeat timeout. In each of these cases, the master refuses every send that would wait for replicas. The refusal reports too few "
-    "replicas if and only if the second case applies and the first case does not.",
+    "An elected master refuses a send because of its role or its replicas in only three cases. First, it has been replaced as the master, "
+    "or is transferring leadership. Second, it has too few replicas: in controller mode, the SyncStateSet (the master and the slaves that "
+    "are in sync with it) has fewer than minInSyncReplicas members, or, in Raft mode, no majority of the voters is connected to the master "
+    "after its first commit. Third, a member of its SyncStateSet is disconnected or lags, and the master has not reached the controller "
+    "for one heartbeat timeout (controllerHeartBeatTimeoutMills). In each of these cases, the master refuses every send that would wait "
+    "for replicas. The refusal reports too few replicas if and only if the second case applies and the first case does not. Exception: "
+    "like any broker, an elected master also refuses sends for reasons that do not concern its role or its replicas, such as a full disk, "
+    "a missing permission, a rate limit or an illegal message. Exception: a master that is transferring leadership may forward a send to "
+    "the new master, instead of returning the refusal to the producer.",
     source="ref:ha#4.6, #H20",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -892,10 +939,14 @@ def leaves_after_s(member: MemberWatched) -> float:
 
 @clause(
     "P-EL-23",
-    "A slave leaves the SyncStateSet at once if it disconnects, loses committed records, or is a learner (a slave for which no send may "
-    "wait). A slave with a slow disk also leaves at once, if the other members are enough: at least two, and at least inSyncReplicas. A "
-    "slave that stops making progress leaves after haMaxTimeSlaveNotCatchup. A new master waits for that same time for a live member to "
-    "connect, and four times as long if the other members are not enough. All other members stay in the set.",
+    "In controller mode, a slave leaves the SyncStateSet (the master and the slaves that are in sync with it) at once if it disconnects, "
+    "loses committed records, or is a learner (a slave for which no send may wait). A slave with a slow disk also leaves at once, if the "
+    "other members are enough: at least two including the master, and at least inSyncReplicas. A slave that stops making progress leaves "
+    "after haMaxTimeSlaveNotCatchup (1.5 s by default). A new master waits for that same time for a live member to connect, and four times "
+    "as long if the other members are not enough. All other members stay in the set. Exception: a slave with a slow disk stays in the "
+    "SyncStateSet if fewer than minInSyncReplicas members would remain. Exception: no slave leaves the SyncStateSet while the master "
+    "cannot reach the controller, which must confirm each change of the set. Exception: if the controller refuses the removal of a slave "
+    "from the SyncStateSet, the master removes all slaves from the set, and the healthy slaves then join again.",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",
@@ -910,9 +961,12 @@ def members_leave_in_time(history: History) -> Witnesses:
 
 @clause(
     "P-EL-24",
-    f"A slave that is at most {NEAR_S:g} s behind its master joins the SyncStateSet within {JOINS_S:g} s. This is also true under load, "
-    "and while the controller refuses to add another slave. A learner (a slave for which no send may wait) stays outside the set. A slave "
-    f"that stays at least twice as far behind as {NEAR_S:g} s also stays outside, because each send would wait for it.",
+    f"In controller mode, a slave that is at most {NEAR_S:g} s behind its master joins the SyncStateSet (the master and the slaves that "
+    f"are in sync with it) within {JOINS_S:g} s. This is also true under load, and while the controller refuses to add another slave. A "
+    f"learner (a slave for which no send may wait) stays outside the set. A slave that stays at least twice as far behind as {NEAR_S:g} s "
+    "also stays outside, because each send would wait for it. Exception: a slave stays outside the SyncStateSet while the master cannot "
+    "reach the controller, or while the controller refuses to add this slave, for example because it gets no heartbeats from the slave. "
+    "Exception: a slave with a slow disk stays outside the SyncStateSet while the set has enough other members (P-EL-23).",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",
@@ -932,8 +986,10 @@ def slaves_join_in_time(history: History) -> Witnesses:
 
 @reachable(
     "P-EL-R1",
-    "If the answer to a send is lost in a failover, the message may still be stored. If the client then sends the message again, and no "
-    "duplicate window (P-ONCE-1) recognises it, the message is stored twice. The client gets a success code for only one of the copies.",
+    "If the answer to a send is lost in a failover, the message may still be stored. If the client then sends the message again, the "
+    "message is stored twice, unless the master recognises the retry: with its duplicate window (a list of recent message ids, P-ONCE-1), "
+    "or because trmq's client or proxy has marked the send as a repeat (P-ONCE-6). The client gets a success code (such as SEND_OK) for "
+    "only one of the copies.",
     source="ref:ha#H10",
     modes=ELECTED,
     faults=FAULTS,

@@ -7,7 +7,8 @@ A slave connects to the master's replication port (the HA port), and *reports* t
 master sends *pieces* of its log, each with an offset and a size, and heartbeats of size 0. Both sides check their input. If a master gets
 an impossible report, or a slave gets bytes that do not continue its log, it ignores this input and closes the connection with an error
 message. A slave whose log is longer than its master's log is not a copy, so the master neither serves nor counts that slave. If a former
-master returns as a slave, it saves its *diverged tail* to a file: the records at the end of its log that the new master does not have.
+master returns as a slave, it moves its *diverged tail* from its log to a file. The diverged tail consists of the records at the end of its
+log that the new master does not have.
 
 The clauses of this page are also based on the classes `DefaultHAConnection` and `DefaultHAClient` in the source code of Apache RocketMQ
 5.4.0. Apache RocketMQ is known to violate some clauses of this page: see its GitHub issues apache/rocketmq #3015 and #1155 (a report beyond
@@ -16,9 +17,10 @@ the log is accepted) and #10666 (a truncated tail stays valid on disk), and ref:
 **Not promised**:
 
 - A slave lacks the data that its master has not sent yet.
-- A master and a slave do not always compare their logs below the offset at which their connection begins. If a peer speaks only Apache's
-  replication protocol, and its log differs below that offset but is not longer, nothing detects the difference.
-- A broker may need 20 seconds to notice that the peer of a replication connection has gone silent.
+- A master and a slave do not always compare their logs below the log offset at which the slave begins or continues to copy. If one of the
+  two brokers speaks only Apache's replication protocol, and its log differs below that offset but is not longer, nothing detects the
+  difference.
+- A broker may need 20 seconds (haHousekeepingInterval) to notice that the peer of a replication connection has gone silent.
 - If a header or a property of a record is damaged and has no checksum, a slave may copy the damaged record before the master notices the
   damage (P-DMG-1).
 """
@@ -192,9 +194,10 @@ def logs_are_equal(history: History) -> Witnesses:
 
 @clause(
     "P-HA-2",
-    "The first piece of the log that a master sends to a slave begins at the end of the slave's log. If the slave's log is empty, P-HA-8 "
-    "says where the first piece begins. Each later piece begins where the previous piece ended. A piece lies within one file (segment) "
-    "of the commit log, and does not exceed the size limit for pieces.",
+    "A master sends its commit log to a slave in pieces, and the first piece on a connection begins at the end of the slave's log. If the "
+    "slave's log is empty, P-HA-8 says where the first piece begins. Each later piece begins where the previous piece ended. A piece lies "
+    "within one file (segment) of the commit log, and does not exceed the size limit for pieces: 1 MiB for trmq's slaves, and "
+    "haTransferBatchSize (32 KiB by default) for Apache's slaves.",
     source=f"{CONNECTION}$WriteSocketService",
     mutants=("slice_from_wrong_place", "piece_crosses_segment", "pieces_too_long"),
     modes=PAIRS,
@@ -219,9 +222,9 @@ def pieces_follow(history: History) -> Witnesses:
 
 @clause(
     "P-HA-3",
-    "On one connection, the offsets that a slave reports to its master never decrease, and never exceed what the slave has written. Under "
-    "SYNC_FLUSH, they never exceed what the slave has flushed to disk. Exception: the promise does not apply to a slave that speaks only "
-    "Apache's replication protocol.",
+    "On one replication connection, the log offsets that a slave reports to its master as the end of its log never decrease, and never "
+    "exceed what the slave has written. If the slave uses SYNC_FLUSH, these offsets never exceed what the slave has flushed to disk. "
+    "Exception: the promise does not apply to a slave that speaks only Apache's replication protocol.",
     source=f"{CLIENT}#reportSlaveMaxOffset",
     mutants=("report_before_write", "report_before_sync"),
     upstream="holds for the page cache; the flushed offset is ignored",
@@ -246,8 +249,8 @@ def reports_are_true(history: History) -> Witnesses:
 
 @clause(
     "P-HA-4",
-    "If a slave reports an offset beyond the end of the master's log, or below its own previous report, the master disconnects that "
-    "slave. The master sends nothing more on that connection.",
+    "If a slave reports that its log ends beyond the end of the master's log, or below its previous report on the same connection, the "
+    "master disconnects that slave. The master sends nothing more on that connection.",
     source="apache/rocketmq #3015, #1155; ref:ha#H6",
     mutants=("longer_slave_accepted", "believes_any_report", "falling_report_believed"),
     upstream="broken: the slave gets heartbeats, and its reports count as acks",
@@ -273,7 +276,8 @@ def liars_are_dropped(history: History) -> Witnesses:
     "P-HA-5",
     "If the connection between a master and a slave works and no messages are sent, the slave catches up with the master within 10 s. "
     "After a reconnect, the limit is 15 s. Exception: if the master's or the slave's log was corrupted on disk, the slave need not catch "
-    "up until that disk is replaced.",
+    "up until that disk is replaced. Exception: a slave whose log is not a copy of its master's log need not catch up while it waits for "
+    "an operator (P-HA-12, P-HA-13).",
     source=CLIENT,
     kind="eventually",
     mutants=("push_stops", "no_reconnect"),
@@ -290,9 +294,9 @@ def slaves_catch_up(history: History) -> Witnesses:
 
 @clause(
     "P-HA-6",
-    "A broker closes a replication connection if the peer is silent for 20 s. Master and slave each send something at least every 5 s, "
-    "so an idle connection stays open. A broker may exceed each of these two times by up to 1 s. If a broker's process is paused, these "
-    "times begin again when the pause ends.",
+    "A broker closes a replication connection if the peer is silent for 20 s (the default of haHousekeepingInterval). Master and slave "
+    "each send something at least every 5 s (the default of haSendHeartbeatInterval), so an idle connection stays open. A broker may "
+    "exceed each of these two times by up to 1 s. If a broker's process is paused, these times begin again when the pause ends.",
     source="org.apache.rocketmq.store.config.MessageStoreConfig, haHousekeepingInterval",
     kind="eventually",
     mutants=("silence_is_borne", "no_heartbeat"),
@@ -340,7 +344,8 @@ def silence_ends_a_connection(history: History) -> Witnesses:
 
 @clause(
     "P-HA-7",
-    "The log that a slave copies, and the last offset that it reports, do not depend on how TCP splits the master's stream of bytes.",
+    "The log that a slave copies, and the last log offset that it reports to its master, do not depend on how TCP splits the master's "
+    "stream of bytes.",
     source=CONNECTION,
     mutants=("header_must_arrive_whole", "word_must_arrive_whole"),
     modes=PAIRS,
@@ -355,7 +360,8 @@ def pieces_of_tcp_do_not_matter(history: History) -> Witnesses:
 @clause(
     "P-HA-8",
     "A slave with an empty log begins to copy at the start of the master's first commit log file (segment). With syncFromLastFile, the "
-    "slave begins at the start of the master's last file.",
+    "slave begins at the start of the master's last file. For a trmq slave, the slave's own setting counts. For an Apache slave, the "
+    "master's setting counts.",
     source="ref:ha#H1",
     mutants=("empty_slave_starts_late",),
     upstream="an empty slave always begins with the last file, without a warning",
@@ -422,9 +428,12 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
 
 @clause(
     "P-HA-10",
-    "When a slave of the broker group starts, its master serves it within 5 s, however many unidentified peers are connected to the "
-    f"replication port. The check of this clause judges a slave's start only if at least {CROWD} connections to replication ports are "
-    "open. Exception: the promise does not apply if the slave stops or is paused before the master has served it.",
+    "When a slave starts, its master begins to replicate to it within 5 s, however many unidentified peers are connected to the master's "
+    "replication port. A peer is unidentified if it has shown no token, which a trmq slave gets from its master before it connects to that "
+    f"port. The check of this clause judges a slave's start only if at least {CROWD} connections to replication ports are open. Exception: "
+    "the promise does not apply if the slave stops or is paused before the master has served it. Exception: an Apache slave has no token, "
+    "so the master refuses it while 64 unidentified peers are connected to the replication port. Exception: a master refuses a further "
+    "slave if it has 64 slaves already.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),
@@ -455,8 +464,9 @@ def slaves_find_a_place(history: History) -> Witnesses:
 
 @clause(
     "P-HA-11",
-    "When a former master truncates its log, it removes no record that the new master has. Such a record may have been acknowledged, and "
-    "would lose one of its copies.",
+    "When a former master truncates its log to follow the new master, it removes no record that the new master has. Such a record may have "
+    "been acknowledged, and would lose one of its copies. Exception: if a former master's log is damaged, it may also remove records that "
+    "the new master has, and then copies these records again.",
     source="ref:ha#4.4",
     mutants=("whole_segment_truncated",),
     upstream="compares logs only under a controller",
@@ -469,10 +479,13 @@ def shared_records_stay(history: History) -> Witnesses:
 
 @clause(
     "P-HA-12",
-    "If the end of a former master's log (its tail) differs from the new master's log, the former master truncates its log right after "
-    "the last record that both logs have. Any other slave does that only if its tail contains nothing but progress records, which are a "
+    "If the end of a former master's log (its tail) differs from the new master's log, the former master truncates its log right after the "
+    "last record that both logs have. Any other slave does that only if its tail contains nothing but progress records, which are a "
     "broker's own notes and not messages. If that slave's tail contains a message or a damaged record, the slave keeps the tail and waits "
-    "for the operator. Damage earlier in the log can make the tail seem longer than it is.",
+    "until an operator discards its log with `trmq store resync`, or makes this slave the master. Damage earlier in the log can make the "
+    "tail seem longer than it is. Exception: if a former master's log has no record in common with the new master's log, the former master "
+    "waits for an operator, or replaces its whole log in the case that P-HEAL-7 describes. Exception: a broker does not truncate its log "
+    "while its disk has no room to save the removed records in a file.",
     source="ref:ha#4.4",
     mutants=("a_damaged_tail_is_expendable", "damage_hides_the_last_records"),
     upstream="compares logs only under a controller",
@@ -488,8 +501,8 @@ def only_spare_tails_go(history: History) -> Witnesses:
 @clause(
     "P-HA-13",
     "If a slave's log ends before its master's log begins, and may be the only copy of its records, the slave deletes that log exactly "
-    "when all its records have expired. If one of the records is damaged, the slave may keep the log for longer, and wait for the "
-    "operator.",
+    "when all its records have expired (fileReservedTime). The slave then copies the master's log. If one of the records is damaged, the "
+    "slave may keep the log for longer, until an operator discards the log with `trmq store resync`.",
     source="ref:ha#H1",
     mutants=("the_first_record_dates_a_log", "damage_hides_the_last_records"),
     upstream="not compared",
@@ -505,7 +518,9 @@ def outlived_logs_expire(history: History) -> Witnesses:
 @clause(
     "P-INT-1",
     "A broker that speaks only Apache's replication protocol works as the slave or as the master of a trmq broker. The logs of the two "
-    "brokers become equal byte for byte.",
+    "brokers become equal byte for byte. Exception: a trmq master with authenticationEnabled=true or haTokenRequired=true refuses an "
+    "Apache slave whose address is not in haTrustedAddresses. Exception: a slave that began to copy at the master's last commit log file "
+    "(P-HA-8) lacks the earlier files.",
     source="ref:ha-semantics#P-INT-1",
     mutants=("token_is_demanded",),
     modes=PAIRS,

@@ -1,9 +1,9 @@
 """# Healing: from the log to the consumer
 
-A message that is still in the commit log must also reach its consumers (ref:articles#consuming). A broker can prevent that in two ways.
-First, it can *move* a consumer past the message, which means that it tells the consumer to continue at another offset. Java's push consumer
-then drops the messages that it has fetched, and commits the new offset (ref:client#4). Second, the broker can delete a log file that the
-consumer group still needs.
+A message that is still in the commit log must also reach its consumers (ref:articles#consuming). A broker can keep a message from its
+consumers in two ways. First, the broker can *move* a consumer past the message, which means that it tells the consumer to continue at
+another offset. Java's push consumer then drops the messages that it has fetched, and commits the new offset (ref:client#4). Second, the
+broker can delete a log file that the consumer group still needs.
 
 A broker group must also restore its replicas without an operator, and must report what it cannot repair. P-LCK-4 covers the locks of
 orderly consumers.
@@ -17,9 +17,9 @@ descriptor, or has a slow disk.
 - A message may be delivered twice. If a broker is not sure that a consumer's offset belongs to its current log, it moves the consumer back
   to an earlier offset.
 - A consumer may never get a message that the master's retention has deleted.
-- The broker may fail to move a consumer without a trail back to an earlier offset, if the consumer returns more than fileReservedTime after
-  the broker group has lost records. (A *trail* is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the
-  broker, and Apache's clients do not.)
+- If a consumer sends no trail, and returns more than fileReservedTime after the broker group has lost records, the broker may fail to move
+  that consumer back to an earlier offset. The consumer then skips the new messages that have the offsets of the lost messages. (A *trail*
+  is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the broker, and Apache's clients do not.)
 - A master that cannot know that records were lost may fail to move a broadcasting consumer back to an earlier offset, if that consumer
   sends no trail (a sample of the messages that it has read). An example is a master that has no slave, and whose disk was erased.
 """
@@ -164,8 +164,9 @@ class GroupLog:
 
 @clause(
     "P-HEAL-1",
-    "A broker never moves a push consumer's offset past a message that is still in the queue and that the consumer has not handled. Only "
-    "a reset of the offset may do that.",
+    "A broker never moves a push consumer's offset past a message that is still in the queue and that the consumer has not handled. To "
+    "move an offset means to tell the consumer to continue at another offset. Only a reset of the offset, as by an operator's `trmq group "
+    "reset`, may move a consumer past such a message.",
     source="ref:client#4",
     upstream="a consumer that pulls beyond the queue's end is moved to that end, whatever it has handled",
     modes=ELECTED,
@@ -181,7 +182,9 @@ def a_move_skips_nothing(history: History) -> Witnesses:
 @clause(
     "P-HEAL-2",
     "A consumer group eventually gets each acknowledged message that a broker still has. This is also true if a power cut has destroyed "
-    "other messages, and the broker has given their offsets to new messages.",
+    "other messages, and the broker has given their offsets to new messages. Exception: a consumer group need not get a message that its "
+    "filter excludes, or that lies before the offset at which the group starts. Exception: a consumer of Apache's clients may skip new "
+    "messages that have the offsets of lost messages, if it returns more than fileReservedTime after the loss.",
     source="ref:articles#consuming",
     upstream="a consumer that has read the lost messages skips the new messages that get the same offsets",
     kind="eventually",
@@ -201,7 +204,8 @@ def what_is_kept_is_consumed(history: History) -> Witnesses:
 @clause(
     "P-HEAL-3",
     "If a consumer commits an offset at a slave while the master is down, that offset later reaches the master. This is true even if the "
-    f"slave restarts {SAVED_S:g} s or more after the commit.",
+    f"slave restarts {SAVED_S:g} s or more after the commit. Exception: the master keeps its own offset for a queue if that offset is "
+    "higher than the offset that was committed at the slave.",
     source="ref:client#4.2",
     upstream="a slave overwrites its offsets with those of the returning master",
     kind="eventually",
@@ -225,7 +229,9 @@ def owed_commits_arrive(history: History) -> Witnesses:
 @clause(
     "P-HEAL-4",
     "A slave deletes only those old parts of the commit log that a master has already deleted, even if the slave's own disk is nearly "
-    "full.",
+    "full. Exception: in a broker group with elections, a broker deletes one commit log file by itself if it has had no master, and less "
+    "than 16 KiB of free disk space, for 60 s. The broker needs that space to take part in an election. Exception: a slave deletes its "
+    "whole log if it must copy its master's log again (P-HA-13, P-EL-13, P-EL-20).",
     source="ref:store#8",
     upstream="each broker deletes files according to its own disk usage, and can then be elected",
     modes=GROUPS,
@@ -259,7 +265,8 @@ def timers_outlive_their_file(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-6",
-    "If a master deletes messages that have not expired, its status shows which part of the commit log it has deleted.",
+    "If a master deletes messages that have not expired, its status (`trmq ha status`) shows which part of the commit log it has deleted. "
+    "The status describes the latest deletion of unexpired or unread messages, and the master forgets that deletion when it restarts.",
     source="ref:store#8",
     upstream="only the broker's log output names the deleted files",
     modes=EVERYWHERE,
@@ -280,9 +287,11 @@ def deletions_are_reported(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-7",
-    f"A slave that returns, and has only a short log to copy, has the same log as its master within {HEALS_S:g} s, without an operator. "
-    "This includes a broker of a group with elections that was away for longer than the retention time. It also includes a former master "
-    "that restarted with an empty data directory, and then accepted fewer messages than its successor has.",
+    f"A slave that starts again after an absence, and has only a short log to copy, has the same log as its master within {HEALS_S:g} s, "
+    "without an operator. This includes a broker of a group with elections that was away for longer than the retention time. It also "
+    "includes a former master that restarted with an empty data directory, and then accepted fewer messages than its successor has. "
+    "Exception: a slave waits for an operator to run `trmq store resync` if its log may have the only copy of some messages, in the cases "
+    "that P-HA-12, P-HA-13 and P-EL-20 describe.",
     source="ref:ha#3",
     upstream="an operator must empty the replica's data directory",
     kind="eventually",
@@ -304,7 +313,9 @@ def a_replica_returns(history: History) -> Witnesses:
 @clause(
     "P-HEAL-8",
     "`trmq ha status --check` reports each name server that is down. It also reports each broker group whose brokers have all gone down "
-    "while a name server was running.",
+    "while a name server was running. Exception: `trmq ha status --check` does not report a broker group that an operator has removed from "
+    "the name servers with `trmq ha retire`. Exception: Apache's name servers forget a broker group that is down, so `trmq ha status "
+    "--check` may not report that group.",
     source="ref:client#1",
     upstream="a tool asks one name server, which lists only running brokers",
     modes=EVERYWHERE,
@@ -328,9 +339,10 @@ def _moves(history: History, fault: GreyFault, after_s: float = 0.0) -> list[flo
 
 @clause(
     "P-HEAL-9",
-    "An unhealthy master transfers leadership to one of its two healthy slaves. Unhealthy means that the master reaches no name server, "
-    f"has no free file descriptor, or has a slow disk. From {RELIEVED_S:g} s after the beginning of that fault, no send fails or is slow "
-    "because of it.",
+    "In a broker group with elections, an unhealthy master that has two healthy slaves transfers leadership to one of these slaves. "
+    f"Unhealthy means that the master reaches no name server, has no free file descriptor, or has a slow disk. From {RELIEVED_S:g} s after "
+    "the beginning of that fault, no send fails or is slow because of it. Exception: an unhealthy master keeps its role for longer if the "
+    "broker group has recently changed its master for the same reason (P-HEAL-11).",
     source="ref:ha#5.4",
     upstream="a master keeps its role while it sends heartbeats",
     kind="eventually",
@@ -348,7 +360,9 @@ def a_sick_master_gives_way(history: History) -> Witnesses:
 @clause(
     "P-HEAL-10",
     "If all brokers of a broker group are unhealthy for the same reason, such as a slow disk, the master does not change, not even when "
-    "that fault ends. The master also does not change if its disk is slow only because its readers keep the disk busy.",
+    "that fault ends. The master also does not change if its disk is slow only because its readers keep the disk busy. Exception: an "
+    "unhealthy master may transfer leadership to a slave that has the same problem, if that slave is clearly better: its disk is at least "
+    "three times as fast, its nearly full disk has more room, or it reaches more name servers.",
     source="ref:ha#5.4",
     modes=ELECTED,
     mutants=("any_slave_is_better", "a_busy_disk_counts_as_slow"),
@@ -361,10 +375,12 @@ def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-11",
-    "If each broker becomes unhealthy as soon as it is the master, the broker group changes its master less and less often. The pause "
-    f"between two changes begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or more. The time from the start of one "
-    "master to the start of the next may be up to 2 s shorter than the pause, because the pause begins with the decision to change the "
-    "master. If the reason is a disk that hangs, the pause does not grow.",
+    "If each broker becomes unhealthy (for example, its disk becomes slow) as soon as it is the master, the broker group changes its "
+    f"master less and less often. The pause between two changes begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or "
+    "more. The time from the start of one master to the start of the next may be up to 2 s shorter than the pause, because the pause "
+    "begins with the decision to change the master. If the reason is a disk that hangs, the pause does not grow. Exception: a master does "
+    "not wait for the end of the pause between two changes of the master if it is unhealthy for a reason that caused none of the earlier "
+    "changes.",
     source="ref:ha#5.4",
     upstream="the master does not change",
     modes=ELECTED,
@@ -379,8 +395,8 @@ def useless_moves_become_rare(history: History) -> Witnesses:
 
 @clause(
     "P-HEAL-12",
-    "`trmq ha status` reports why a master is unhealthy, also in a broker group without elections. It also reports a proxy that cannot "
-    "reach a master.",
+    "`trmq ha status` reports why a master is unhealthy (for example, it has a slow disk), also in a broker group without elections. The "
+    "command also reports a proxy that cannot reach a master.",
     source="ref:client#1",
     upstream="no tool reports an unhealthy master, or a proxy that cannot reach a master",
     modes=GROUPS,

@@ -6,29 +6,31 @@ flush mode. Faults 5 and 6 lose everything on that machine. In these two cases, 
 synchronous replication saves all. A SYNC_MASTER and its slave, both with ASYNC_FLUSH, survive the failure of one machine
 (ref:articles#practice).
 
-SEND_OK promises that certain copies of the message exist. Each copy is either in the operating system's page cache, or durable on disk:
+SEND_OK promises that certain copies of the message exist. For a message with WAIT=false, it promises only a copy in the master's page
+cache. For other messages, the table lists the copies. Each copy is either in the operating system's page cache, or durable on disk:
 
 | SEND_OK from | Promised copies |
 | --- | --- |
 | any master | the master's copy: in the page cache, or durable under SYNC_FLUSH |
 | a SYNC_MASTER that needs k copies | also the copies of k-1 slaves, each according to that slave's own flush mode |
 
-Faults destroy copies. The message is readable while one promised copy remains on a broker that still exists. Otherwise the message may be
-lost. Under ASYNC_FLUSH, a copy is durable after at most 10.5 s.
+Faults destroy copies of a message. A message that got SEND_OK is readable while one promised copy remains on a broker that still exists.
+Otherwise the message may be lost. Under ASYNC_FLUSH, the checks of this page count a copy as durable after its broker has run for 10.5 s.
+With the default settings, a broker flushes every 0.5 s.
 
-A slave's copy exists from the moment at which the slave has written the record and reported that to the master. The master's SEND_OK
-follows a little later. So a fault between these two moments already destroys a promised copy, whichever machine fails first
-(ref:ha-semantics#B3). A slave's fault does not count in three cases: it came before the slave's write, the slave wrote the record again
-afterwards, or the promised number of other slaves still have the record.
+A slave's copy of a message exists from the moment at which the slave has written the record and reported that to the master. The master's
+SEND_OK follows a little later. So a fault between these two moments already destroys a promised copy, whichever machine fails first
+(ref:ha-semantics#B3). A slave's fault does not count as the loss of a promised copy in three cases: the fault came before the slave's
+write, the slave wrote the record again afterwards, or the promised number of other slaves still have the record.
 
-The function `may_lose` says, for each fault of the master, which messages may be lost. It applies the stricter rules of this page to the
-cases that are listed for Apache RocketMQ in ref:ha-semantics#B.
+The function `may_lose` in the source code of this specification says, for each fault of the master, which messages may be lost. It applies
+the stricter rules of this page to the cases that are listed for Apache RocketMQ in ref:ha-semantics#B.
 
 **Not promised**:
 
 - trmq promises nothing about a message whose send was not answered with SEND_OK.
 - A message may be lost if overlapping faults destroy all the copies that its SEND_OK promised.
-- A message may be lost if the operator promotes a slave that lacks the message.
+- A message may be lost if the operator makes a slave that lacks the message the master, as with `trmq ha promote`.
 - A message may be lost if a master has lost the end of its log with that message, and continues with a second slave that also lacks this
   part of the log.
 - A message may be unreadable while the only broker that has it is down.
@@ -335,10 +337,12 @@ def outcomes(history: History) -> list[tuple[SendAnswered, bool, bool]]:
 
 @clause(
     "P-LOSS-1",
-    "A message that was answered with SEND_OK is still readable at the end of the run, unless later faults destroyed every copy that the "
-    "answer promised. SEND_OK promises the master's copy. If a SYNC_MASTER needs k copies, SEND_OK also promises the copies of k-1 "
+    "A message that was answered with SEND_OK is still readable at the end of the test run, unless later faults destroyed every copy that "
+    "the answer promised. SEND_OK promises the master's copy. If a SYNC_MASTER needs k copies, SEND_OK also promises the copies of k-1 "
     "slaves. Exception: if a broker's log is corrupted, each stop of that broker may destroy its copy of a message, until its disk is "
-    "replaced. Exception: a message need not be readable after retention has deleted it.",
+    "replaced. Exception: a message need not be readable after retention has deleted it. Exception: a message may be lost if an operator "
+    "makes a slave that lacks the message the master, as with `trmq ha promote`. That counts as the destruction of the former master's "
+    "copy. Exception: for a message with the property WAIT=false, SEND_OK promises only a copy in the master's page cache.",
     source=ARTICLE,
     mutants=("ack_before_report", "report_before_write", "longer_slave_accepted", "ack_before_the_flush"),
     upstream="broken in the cases marked in ref:ha-semantics#B",
@@ -350,7 +354,8 @@ def nothing_owed_is_lost(history: History) -> Witnesses:
 
 @reachable(
     "P-LOSS-2",
-    "A message that was answered with SEND_OK can be lost if faults destroy every copy that the answer promised (P-LOSS-1).",
+    "A message that was answered with SEND_OK can be lost if faults destroy every copy that the answer promised (P-LOSS-1). For example, a "
+    "power cut can destroy the only copy at a master that has no slave and uses ASYNC_FLUSH.",
     source=ARTICLE,
     faults=("os-crash", "power", "machine", "disk"),
 )

@@ -1,7 +1,7 @@
 """# Once: three remedies for the duplicate after a lost answer
 
 If a master stores a message and dies before it answers, the producer sends the message again. An article about RocketMQ asks how to avoid
-this duplicate (ref:articles#practice). P-DUP-2 shows the duplicate. Three remedies remove it, and each is off by default:
+this duplicate (ref:articles#practice). P-DUP-2 shows the duplicate. Three remedies prevent such a duplicate, and each is off by default:
 
 - A broker can have a *duplicate window*: a list of the message ids (UNIQ_KEY) of its latest messages. The window follows the replicated
   log, so a new master has it too. If the broker recognises a retry, it answers with the position of the first copy. That answer is SEND_OK
@@ -11,20 +11,22 @@ this duplicate (ref:articles#practice). P-DUP-2 shows the duplicate. Three remed
 - A consumer can have a duplicate window of the messages that it has acknowledged. This window also catches copies that different broker
   groups have stored.
 
-If a broker group elects its master, trmq's producer needs no duplicate window. The producer marks each send that it repeats, and the next
-master looks for the first copy in its log.
+If a broker group elects its master, trmq's producer needs no duplicate window (a list of recent message ids) at the brokers to avoid a
+duplicate in a failover. The producer marks each send that it repeats, and the next master looks for the first copy in its log.
 
-The reasons for trmq's design of the three remedies are in ref:design#D6. Apache RocketMQ 5.4.0 has none of the three remedies.
+The reasons for trmq's design of the three remedies against duplicates are in ref:design#D6. Apache RocketMQ 5.4.0 has none of the three
+remedies.
 
 **Not promised**:
 
-- A duplicate may go unrecognised if it comes after the duplicate window's limit of count or of time, or if it reaches a broker that has no
-  duplicate window. A send that trmq's producer has marked as a repeat is recognised without a window.
+- A broker may fail to recognise a retry if the broker has no duplicate window (a list of recent message ids), or if the first copy has left
+  that window. A message id leaves the window after `duplicateWindowKeys` later messages, or after `duplicateWindowMs`. A send that trmq's
+  producer has marked as a repeat is recognised without a window.
 - In a broker group without elections, a failover may cut a batch, so that only its first part is stored. Once the batch's queue has later
   messages, the broker may never store the rest of the batch.
 - A broker may fail to recognise the retry of a send after it has received another message with the same topic and message id (UNIQ_KEY).
-- A consumer's duplicate window may fail to recognise a message that another consumer of the same group, or an earlier process, has
-  acknowledged.
+- A consumer's duplicate window (a list of recently acknowledged message ids) may fail to recognise a message that another consumer of the
+  same group, or an earlier process, has acknowledged.
 """
 
 from __future__ import annotations
@@ -109,7 +111,7 @@ class CallsListed(FeatureEvent):
 
 
 class Window:
-    """Model: the ids of the last `keys` messages. Each id stays for `seconds` after it was first added."""
+    """Model: a duplicate window, with the ids of the last `keys` messages. Each id stays for `seconds` after it was first added."""
 
     def __init__(self, keys: int, seconds: float) -> None:
         self.keys = keys
@@ -145,8 +147,12 @@ def group_windows(history: History) -> dict[str, Window]:
 
 @clause(
     "P-ONCE-1",
-    "If all brokers of a broker group have a duplicate window (a list of recent message ids), a retry that arrives within the window adds "
-    "no second copy to the group's log. This is also true after a restart or a failover. For delayed messages, see P-DUP-4.",
+    "If all brokers of a broker group have a duplicate window (a list of recent message ids), a producer's retry adds no second copy to "
+    "the group's log while the id of the first copy is in that window. This is also true after a restart or a failover. For delayed "
+    "messages, see P-DUP-4. Exception: a duplicate window does not recognise the retry of a message without a message id (UNIQ_KEY). It "
+    "may also fail to recognise a retry if the broker has meanwhile stored another message with the same topic and id, or if the record of "
+    "the first copy is damaged. Exception: if a failover has left only the first part of a batch in the log, and the broker cannot append "
+    "the rest to that part, a retry stores the whole batch again.",
     source=SOURCE,
     mutants=("window_is_not_read_from_the_log", "window_forgets_at_once"),
     upstream=NO_WINDOW,
@@ -173,8 +179,9 @@ def stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-2",
-    "A broker's duplicate window never causes the loss of a message. Each answer that reports a message as stored names a record of that "
-    "same message in the broker's log. This stays true until that broker stops.",
+    "A broker's duplicate window (a list of recent message ids, with which it recognises retries) never causes the loss of a message. Each "
+    "answer that reports a message as stored names a record of that same message in the broker's log. This stays true until that broker "
+    "stops.",
     source=SOURCE,
     mutants=("window_trusts_its_hash",),
     upstream=NO_WINDOW,
@@ -194,8 +201,9 @@ def answers_name_the_message(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-3",
-    "If a producer with retry_in_group does not know whether a broker group has stored a message, it retries only at that broker group. "
-    "It sends the message to no other broker group before the time of retry_in_group is over.",
+    "If trmq's producer has the option retry_in_group, and does not know whether a broker group has stored a message, the producer retries "
+    "only at that broker group. The producer sends the message to no other broker group until the number of seconds that retry_in_group "
+    "gives has passed.",
     source=SOURCE,
     mutants=("leaves_the_group_at_once",),
     upstream="a producer retries at another broker group",
@@ -218,7 +226,8 @@ def stays_in_the_group(history: History) -> Witnesses:
 @clause(
     "P-ONCE-4",
     "If a consumer has a duplicate window (a list of recently acknowledged message ids), it does not give the application a copy of a "
-    "message that is in this window. The consumer drops no message that it has not acknowledged before.",
+    "message that is in this window. The duplicate window makes the consumer drop only copies of messages that this consumer has "
+    "acknowledged before.",
     source=SOURCE,
     mutants=("consumer_forgets_its_acks", "failed_counts_as_handled"),
     upstream=NO_WINDOW,
@@ -242,9 +251,9 @@ def handled_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-5",
-    "If a send waits for the next master of its broker group (P-ONCE-3), it reaches the new master within 100 ms after that master has "
-    "registered with the name server. This requires that no process is paused and no fault of a link, a disk or a clock is active, except "
-    "in other broker groups.",
+    "If a send of trmq's producer waits for the next master of its broker group, because of the option retry_in_group (P-ONCE-3), the send "
+    "reaches the new master within 100 ms after that master has registered with the name server. This requires that no process is paused "
+    "and no fault of a network link, a disk or a clock is active, except in other broker groups.",
     source=SOURCE,
     kind="eventually",
     mutants=("new_masters_are_not_announced",),
@@ -276,15 +285,15 @@ def finds_the_new_master(history: History) -> Witnesses:
 @clause(
     "P-ONCE-6",
     "If a broker group elects its master, each send of trmq's producer to a chosen queue is stored at most once, even if no broker has a "
-    "duplicate window. If the send returns a result to the application and raises no error, the message has a record of its own at the "
-    "offset in the answer. The queue has the messages in the order in which the application called send. If a send fails, the message is "
-    "not stored, unless the error says that it may be stored. A send that fails does so within its timeout plus 0.1 s. That timeout does "
-    "not include the time of retry_in_group, or the waits for room in the client's send window, for a route, and for the answer whether "
-    "a broker supports a requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page "
-    "`elections` lists the faults that a group survives). This requires also that the first copy of a repeated send lies in the part of "
-    "the log that the master searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each "
-    "other if they wait in the client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight "
-    "to their broker.",
+    "duplicate window (a list of recent message ids). If the send returns a result to the application and raises no error, the message has "
+    "a record of its own at the offset in the answer. The queue has the messages in the order in which the application called send. If a "
+    "send fails, the message is not stored, unless the error says that it may be stored. A send that fails does so within its timeout plus "
+    "0.1 s. That timeout does not include the time for which the option retry_in_group repeats the send. Nor does it include three waits "
+    "in the client: for room among the limited number of sends in flight, for a route, and for the answer whether a broker supports a "
+    "requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page `elections` lists the faults "
+    "that a group survives). This requires also that the first copy of a repeated send lies in the part of the log that the master "
+    "searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each other if they wait in the "
+    "client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight to their broker.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",
@@ -314,10 +323,10 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
 @clause(
     "P-ONCE-7",
     "With its default settings, no send of trmq's producer fails if a broker group of three voters loses its master, or if the producer's "
-    "connection to that master is reset. The group must have been whole before: no fault was active, and all brokers had caught up. If a "
-    "topic has only this broker group, a send to any of its queues is then stored exactly once. The same is true for a transaction that "
-    "is being committed. This requires that the broker group has answered a heartbeat of the producer's client before, and that the "
-    "election of the next master ends within the send's timeout.",
+    "connection to that master is reset. The broker group must have been whole before: no fault was active, and all brokers had caught up. "
+    "If a topic has only this broker group, a send to any of the topic's queues during that fault is stored exactly once. The same is true "
+    "for a transaction that is being committed. This requires that the broker group has answered a heartbeat of the producer's client "
+    "before, and that the election of the next master ends within the send's timeout.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_producer_repeats_nothing",),

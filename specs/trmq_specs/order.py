@@ -4,10 +4,11 @@ The four articles about RocketMQ on which this specification is based do not pro
 producer chooses a queue (ref:articles#components). One queue of one broker has its messages in the order in which the broker accepted them.
 A producer controls that order if it chooses the queue and waits for each answer.
 
-An orderly consumer group preserves this order. Only one consumer at a time has the queue's lock, which the master grants. That consumer
-handles one message, and begins the next message only when the first is finished. A failed message blocks its queue and is retried. A lock
-is a lease that expires: the broker keeps it for 60 s, and the consumer relies on it for 30 s. The consumer renews the lock every 20 s. If
-the broker group has slaves, the master writes the locks into its commit log, so that the next master knows them.
+An orderly consumer group handles the messages of a queue in the order in which the queue has them. Only one consumer at a time has the
+queue's lock, which the master grants. That consumer handles one message, and begins the next message only when the first is finished. A
+failed message blocks its queue and is retried, until it succeeds or the consumer gives it up after its last attempt. A lock is a lease that
+expires: the broker keeps it for 60 s, and the consumer relies on it for 30 s. The consumer renews the lock every 20 s. If the broker group
+has slaves, the master writes the locks into its commit log, so that the next master knows them.
 
 The clauses of this page are also based on the classes `ConsumeMessageOrderlyService` and `RebalanceLockManager` in the source code of
 Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#P-ORD-1, #P-ORD-2, and in ref:client#6.
@@ -17,12 +18,13 @@ Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-seman
 - trmq promises no order between the messages of different queues, and no order across a change in the number of queues.
 - Messages whose sends were in flight at the same time may be stored in any order.
 - A consumer group that does not consume in orderly mode may handle messages in any order.
-- If the holder of a queue's lock could not renew the lock for 30 s, two consumers may handle messages of that queue at the same time.
+- If an orderly consumer that holds a queue's lock could not renew the lock for 30 s, two consumers may handle messages of that queue at the
+  same time.
 - If a master starts and its log lacks a queue's lock, two consumers may handle messages of that queue at the same time during the next 30
-  s. A master can lack the lock if it is a broker without slaves, or a former slave that was behind. Apache's masters forget all locks, and
-  give no lock to the next master.
-- Orderly consumers may make no progress while their broker group has no master, or while an elected master cannot commit. No other broker
-  grants locks.
+  s. A queue's lock is what lets only one orderly consumer handle that queue. A master can lack the lock if it is a broker without slaves,
+  or a former slave that was behind. Apache's masters forget all locks, and give no lock to the next master.
+- Orderly consumers may make no progress while their broker group has no master, or while an elected master cannot commit. Only a master
+  grants the queue locks that these consumers need.
 """
 
 from __future__ import annotations
@@ -173,10 +175,11 @@ def has_record(history: History, start: BrokerStarted, grant: QueuesLocked) -> b
 
 @clause(
     "P-ORD-1",
-    "If a message is sent to a queue after the producer got the answer for another message in that queue, the later message gets a "
-    "greater offset. Exception: the later of two messages need not get the greater offset if, between the two sends, a machine of the "
-    "queue's broker group failed or the group's master was replaced. Exception: the later of two messages need not get the greater offset "
-    "if its send is a retry, which a broker with a duplicate window may answer with the offset of the first copy.",
+    "If a message is sent to a queue after the producer got the answer for another message in that queue, the later message gets a greater "
+    "offset. Exception: the later of two messages need not get the greater offset if, between the two sends, a machine of the queue's "
+    "broker group failed or the group's master was replaced. Exception: the later of two messages need not get the greater offset if its "
+    "send is a retry, which a broker with a duplicate window (a list of recent message ids) may answer with the offset of the first copy. "
+    "Exception: a scheduled message or a transactional message gets its offset in the queue only when it becomes due or is committed.",
     source=TAKEN,
     mutants=("offsets_in_the_order_of_ids",),
 )
@@ -216,10 +219,12 @@ def offsets_ascend(history: History) -> Witnesses:
 
 @clause(
     "P-ORD-2",
-    "In an orderly consumer group, no message of a queue overtakes an unfinished message, and only one consumer at a time handles a "
-    "message of that queue. Exception: a second consumer may begin to handle a message of the same queue once the first consumer's lock "
-    "of the queue is 30 s old, or within 30 s after the start of a master whose log lacks that lock. A new master's log counts as lacking "
-    "a lock if the master that granted the lock had already been replaced, or sent nothing to its slaves after the grant.",
+    "In an orderly consumer group, no consumer begins a message while an earlier message of the same queue is unfinished, and only one "
+    "consumer at a time handles a message of that queue. A message is finished when a consumer has processed it, or has given it up and a "
+    "broker has accepted it back. A consumer gets the sole right to a queue with a lock, which the master grants. Exception: a second "
+    "consumer may begin to handle a message of the same queue once the first consumer has not renewed its lock of the queue for 30 s, or "
+    "within 30 s after the start of a master whose log lacks that lock. A new master's log counts as lacking a lock if the master that "
+    "granted the lock had already been replaced, or sent nothing to its slaves after the grant.",
     source=IN_ORDER,
     upstream="broken: each new master has forgotten all locks",
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once", "a_manual_master_forgets_its_locks"),
@@ -236,8 +241,9 @@ def none_overtakes(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-1",
-    "After a broker has granted a queue's lock to a consumer, it grants that lock to no other consumer of the same consumer group. This "
-    "lasts until the holder releases the lock, the lock's 60 s have elapsed, or a master of the broker group starts.",
+    "After a broker has granted a queue's lock to an orderly consumer, it grants that lock to no other consumer of the same consumer "
+    "group. This lasts until the holder releases the lock, 60 s have passed since the lock was granted or last renewed, or a master of the "
+    "broker group starts.",
     source=LOCKS,
     mutants=("lock_not_checked",),
 )
@@ -254,7 +260,7 @@ def one_holder(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-3",
-    "Only a master grants the locks of queues. A former master that has become a slave grants no locks.",
+    "Only a master grants the queue locks that orderly consumers need. A former master that has become a slave grants no locks.",
     source=f"{LOCKS}; ref:articles#roles",
     mutants=("slaves_grant_locks",),
     modes=PAIRS,
@@ -293,8 +299,9 @@ def only_with_a_lock(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-4",
-    "In a broker group with elections, no master grants a queue's lock while another consumer's lease of that lock is still valid, even "
-    "if an earlier master granted that lease. A lease ends when the consumer releases the lock, or after 30 s. This requires that the "
+    "In a broker group with elections, no master grants a queue's lock to an orderly consumer while another consumer of the same consumer "
+    "group has a valid lease of that lock, even if an earlier master granted that lease. A lease is the time for which a consumer relies "
+    "on its lock. It ends when the consumer releases the lock, or 30 s after the lock was granted or last renewed. This requires that the "
     "broker group survives the faults since the other consumer's lease was granted (the page `elections` lists the faults that a group "
     "survives).",
     source=f"{LOCKS}; ref:client#6",
@@ -321,10 +328,11 @@ def one_lease_across_masters(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-5",
-    "In a broker group without elections, a queue's lock outlasts the master that granted it, once the slave has copied the log after the "
-    "grant. No later master grants that lock to another consumer while the lease is valid. The lease ends when the consumer releases the "
-    "lock, or after 30 s. This requires that the slave was connected while the master granted the lock, that the master could write its "
-    "log, and that each later master has the part of the log with the grant.",
+    "In a broker group without elections, an orderly consumer's lock of a queue outlasts the master that granted it, once the slave has "
+    "copied the log after the grant. No later master grants that lock to another consumer of the same consumer group while the holder's "
+    "lease is valid. The lease is the time for which the holder relies on its lock. It ends when the holder releases the lock, or 30 s "
+    "after the lock was granted or last renewed. This requires that the slave was connected while the master granted the lock, that the "
+    "master could write its log, and that each later master has the part of the log with the grant.",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: each new master has forgotten all locks",
     modes=PAIRS,
@@ -348,10 +356,12 @@ def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
 
 @clause(
     "P-LCK-6",
-    "A master refuses a queue's lock only while another consumer holds that lock. A consumer holds a lock if it has got or renewed the "
-    "lock in the last 60 s, and has not released it. Exception: for 60 s after its start, a master may also refuse a lock that an earlier "
-    "master granted to another consumer, until that consumer releases it. This requires a master that can write its log, has all earlier "
-    "releases of locks in that log, and has fewer than 200,000 locks. A master grants no lock beyond the limit of 200,000 locks.",
+    "A master refuses a queue's lock to an orderly consumer only while another consumer of the same consumer group holds that lock. A "
+    "consumer holds a lock if it has got or renewed the lock in the last 60 s, and has not released it. Exception: for 60 s after its "
+    "start, a master may also refuse a lock that an earlier master granted to another consumer, until that consumer releases it. This "
+    "requires a master that can write its log, has all earlier releases of locks in that log, and has fewer than 200,000 locks. A master "
+    "grants no lock beyond the limit of 200,000 locks. A lock counts as one more lock for each 256 characters in the names of its consumer "
+    "group, client, topic and broker group.",
     source=LOCKS,
     upstream="not compared",
     modes=("single", "async-pair"),

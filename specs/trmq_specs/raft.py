@@ -2,13 +2,14 @@
 
 Both modes with automatic failover are based on the Raft algorithm (ref:articles#deployment-modes). In controller mode, the controller's
 nodes store their state in a Raft log. In Raft mode, the brokers use the same election code, with the commit log as Raft's log. P-EL-1 to
-P-EL-6 check these brokers. On this page, a *member* of a Raft group is a controller node or a voting broker.
+P-EL-6 check the brokers in Raft mode. On this page, a *member* of a Raft group is a controller node or a voting broker.
 
-These clauses apply even while network messages are lost, repeated or late, while members crash before or after a write, and while members
-are added or removed one at a time. They also apply while one member at a time loses its disk.
+The clauses of this page apply even while network messages are lost, repeated or late, while members crash before or after a write, and
+while members are added or removed one at a time. They also apply while one member at a time loses its disk.
 
-A Raft group is *calm* if no fault is active, and all members have applied the leader's log. A member has *older records* than another
-member if its log starts at an earlier offset.
+A Raft group is *calm* if no fault is active, and all members have applied the leader's log. The *election timeout* is the time without a
+sign of the leader after which the members elect a new leader. For brokers, it is `voterElectionTimeoutMs` (1 s by default). A member has
+*older records* than another member if its log starts at an earlier offset.
 
 **Not promised**:
 
@@ -265,7 +266,9 @@ def logs_match(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-4",
-    "A Raft leader has every entry that was committed in its own term or in an earlier term.",
+    "A Raft leader has every entry that was committed in its own term or in an earlier term. Exception: brokers in Raft mode may lose "
+    "committed entries after faults that a broker group does not survive, such as power cuts at several brokers under ASYNC_FLUSH (the "
+    "page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="not after power cuts at several members (ref:ha#H28), nor after the loss of a disk",
     modes=ELECTED,
@@ -290,7 +293,8 @@ def leaders_are_complete(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-5",
-    "All members of a Raft group apply the same entry at each index, and their state machines are equal after that entry.",
+    "All members of a Raft group apply the same entry at each index, and their state machines are equal after that entry. Exception: "
+    "brokers in Raft mode may apply another entry at an index after the group has lost the committed entry at that index (P-RAFT-4).",
     source="ref:ha-semantics#P-RAFT-5",
     modes=ELECTED,
     mutants=("an_old_snapshot_is_installed",),
@@ -318,7 +322,9 @@ def only_the_own_term_commits(history: History) -> Witnesses:
 @clause(
     "P-RAFT-7",
     f"Within {CALMS_S:g} election timeouts after the last fault has ended, a Raft group has a leader, and all members have applied the "
-    "leader's log.",
+    "leader's log. The election timeout is the time without a sign of the leader after which the members elect a new leader. Exception: if "
+    "a majority of the voters of a broker group has lost its disks, the group elects no leader until an operator confirms the possible "
+    "loss with `trmq ha switch --force` (P-RAFT-15).",
     source="ref:ha-semantics#P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -332,7 +338,9 @@ def the_group_recovers(history: History) -> Witnesses:
 @clause(
     "P-RAFT-8",
     "A Raft leader commits an entry only after a majority of the members has saved that entry durably. A member removes no entry of its "
-    "current term from its log, unless it loses its disk.",
+    "current term from its log, unless it loses its disk. Exception: for brokers in Raft mode with ASYNC_FLUSH, a copy of an entry counts "
+    "when it is written, even if it is not yet flushed to disk. So a power cut can remove that copy. Exception: a broker in Raft mode may "
+    "remove entries from a damaged log, in order to copy them from the leader again.",
     source="ref:ha-semantics#P-RAFT-2, #P-RAFT-4",
     upstream="DLedger commits before any fsync (ref:ha#H28)",
     modes=ELECTED,
@@ -382,7 +390,8 @@ def one_vote_per_term(history: History) -> Witnesses:
 @clause(
     "P-RAFT-10",
     "When a Raft leader checks whether it is still the leader, the check fails if a later term already had a leader when the check began. "
-    "So a controller node that has been replaced as the leader answers no request.",
+    "So a controller node that has been replaced as the leader decides no request of a broker or an operator. It answers with the error "
+    "CONTROLLER_NOT_LEADER.",
     source="ref:ha-semantics#P-CTL-4",
     modes=ELECTED,
     mutants=("a_leader_confirms_itself",),
@@ -403,8 +412,11 @@ def the_deposed_are_not_confirmed(history: History) -> Witnesses:
     "P-RAFT-11",
     f"A Raft group that had no fault and no lagging member gets a new leader within {REPLACED_S:g} election timeouts in each of these "
     "cases. First, a minority that includes the leader dies or is cut off. Second, the leader resigns or is unhealthy. Third, another "
-    "member should lead, because an operator has chosen it, it is the preferred leader, or its log has older records. By the end of that "
-    "time, the old leader has stepped down.",
+    "member should lead, because an operator has chosen it, it is the preferred leader, or it has older records (its log starts at an "
+    "earlier offset). By the end of that time, the old leader has stepped down. Exception: a working leader does not transfer leadership "
+    "to a member that declines the role, because that member is stopping, is unhealthy, lacks records, or has just failed to take over "
+    "(P-RAFT-21). Exception: a member that is preferred, or has older records, does not replace a working leader in the cases that "
+    "P-RAFT-18 and P-RAFT-19 list.",
     source="ref:ha-semantics#P-RAFT-8, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -418,7 +430,9 @@ def the_leader_is_replaced(history: History) -> Witnesses:
 @clause(
     "P-RAFT-12",
     "The leader of a Raft group keeps its role and its term while a minority of followers restarts, or is cut off and returns. This "
-    "applies if the group had no fault and no lagging member before.",
+    "applies if the group had no fault and no lagging member before. Exception: the leader may transfer leadership to a follower that has "
+    "returned, if that follower is the preferred leader or has older records (its log starts at an earlier offset), or if the leader is "
+    "unhealthy (P-RAFT-11).",
     source="ref:ha#7.4",
     modes=ELECTED,
     mutants=("a_campaign_needs_no_pre_vote",),
@@ -433,9 +447,11 @@ def followers_depose_no_leader(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-13",
-    f"If a majority needs the vote of a member whose machine has rebooted, it elects no leader for {ALL_VOTES_S:g} s, unless all members "
-    "vote. The reason is that an absent member may have records that the rebooted member has lost. Any majority elects a leader within "
-    f"{REPLACED_S:g} election timeouts, counted from the end of that wait if the wait applies.",
+    "If a majority of a Raft group needs the vote of a member whose machine has rebooted, and which has not caught up since, the group "
+    f"elects no leader for {ALL_VOTES_S:g} s, unless all members vote. The reason is that an absent member may have records that the "
+    f"rebooted member has lost. Any majority elects a leader within {REPLACED_S:g} election timeouts, counted from the end of that wait if "
+    "the wait applies. Exception: a majority elects no leader in the three cases of P-RAFT-15, in which the member with the most "
+    "up-to-date log may be absent.",
     source="ref:ha#H28",
     upstream="DLedger does not wait after a reboot",
     modes=ELECTED,
@@ -451,9 +467,11 @@ def rebooted_votes_wait_for_all(history: History) -> Witnesses:
 @clause(
     "P-RAFT-14",
     "The winner of an election trusts the consumers' offsets only if it was elected by a majority of voters that have lost no records. A "
-    "winner that trusts the offsets assumes that its own log has all committed records. The winner never trusts the offsets in the first "
-    "election after a forced switch (see the page `sites`). In any other election, the winner does trust them if no voter has lost "
-    "records.",
+    "winner that trusts the offsets assumes that its own log has all committed records. A winner that does not trust them may move "
+    "consumers back to earlier offsets, so that they skip no new message. A voter counts as having lost records after each unclean stop, "
+    "truncation of a damaged log, or move to another address, until it has caught up with a master. The winner never trusts the offsets in "
+    "the first election after a forced switch (an operator's change of the voters with `trmq ha switch --force`). In any other election, "
+    "the winner does trust them if no voter has lost records.",
     source="ref:ha#H28",
     upstream="a new master always trusts the consumers' offsets",
     modes=ELECTED,
@@ -470,10 +488,11 @@ def winners_know_their_doubts(history: History) -> Witnesses:
 @clause(
     "P-RAFT-15",
     "A Raft group elects no leader while the member that has the best (most up-to-date) log of all members may be absent. That is so in "
-    "three cases. First, a new group has not yet reached all its members and standbys. Second, a voter that is needed for the majority "
-    "has lost records, and has not yet reached all other members. Third, a majority has restarted with empty data directories, and no "
-    f"operator has confirmed the possible loss. Within {REPLACED_S:g} election timeouts after such a case has ended, a member with the "
-    "best log of all members is the leader.",
+    "three cases. First, a new group has not yet reached all its members and standbys (brokers that copy the log without a vote). Second, "
+    "a voter that is needed for the majority has lost records, and has not yet reached all other members. Third, a majority of the voters "
+    "of a broker group has restarted with empty data directories, and no operator has confirmed the possible loss of messages with `trmq "
+    f"ha switch --force`. Within {REPLACED_S:g} election timeouts after such a case has ended, a member with the best log of all members "
+    "is the leader.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="DLedger lets an empty member vote at once",
@@ -487,10 +506,12 @@ def the_best_log_is_awaited(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-16",
-    "If the leader dies, and one follower's log has older records than the logs of the other followers, that follower becomes the next "
-    "leader. Under any other leader, consumers would skip those older records. This applies if the Raft group had no fault and no lagging "
-    "member before. Exception: the follower whose log has the older records need not become the next leader if its requests do not reach "
-    "a majority of the members.",
+    "If the leader of a Raft group dies, and one follower's log has older records than the logs of the other followers (it starts at an "
+    "earlier offset), that follower becomes the next leader. Under any other leader, consumers would skip those older records. This "
+    "applies if the Raft group had no fault and no lagging member before. Exception: the follower whose log has the older records need not "
+    "become the next leader if its requests do not reach a majority of the members. Exception: the follower whose log has the older "
+    "records need not become the next leader while it declines the role, because it is stopping, is unhealthy, lacks records, or has just "
+    "failed to take over (P-RAFT-21).",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=ELECTED,
@@ -507,8 +528,9 @@ def older_records_lead_first(history: History) -> Witnesses:
 @clause(
     "P-RAFT-17",
     "In most failovers, a Raft group has a new leader within half an election timeout if the old leader resigns or its process dies. If "
-    "the old leader goes silent without closing its connections, most failovers take at most two election timeouts. This applies if the "
-    "group's disks are fast, and the group had no fault and no lagging member before.",
+    "the old leader goes silent without closing its connections, most failovers take at most two election timeouts. The election timeout "
+    "is the time without a sign of the leader after which the members elect a new leader. These times apply if the group's disks are fast, "
+    "and the group had no fault and no lagging member before.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -522,9 +544,12 @@ def failovers_are_quick(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-18",
-    "If a leadership transfer fails, the leader appends nothing to its log for one election timeout. The leader begins the next transfer "
-    f"by itself only after {TRANSFER_PAUSE} more election timeouts. It begins no transfer to the preferred member if that member is far "
-    "behind, or lacks older records that the leader has.",
+    "If the target of a leadership transfer does not take over, the leader gives up the transfer after one election timeout, and appends "
+    f"nothing to its log during that time. The leader begins the next transfer by itself only after {TRANSFER_PAUSE} more election "
+    "timeouts. The leader begins no transfer to the preferred member (preferredLeaderId) by itself if that member is far behind, or lacks "
+    "older records that the leader has (the member's log starts at a later offset). Exception: a failed leadership transfer ends sooner if "
+    "the connection to its target closes, or the target is removed from the group. Exception: an unhealthy or stopping leader may transfer "
+    "leadership to a member that lacks older records.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -540,9 +565,10 @@ def transfers_stop_appends_briefly(history: History) -> Witnesses:
 @clause(
     "P-RAFT-19",
     "A Raft leader keeps its role and its term if its messages are interrupted for half an election timeout, or if the member that should "
-    "replace it cannot take over. A follower whose log has older records does not replace the leader in two cases: an operator has chosen "
-    "this leader, or the leader's own retention has deleted those records since its election. If an earlier leader had asked a member to "
-    "take over, and that request arrives late, the current leader also stays.",
+    "replace it cannot take over. A follower that has older records (its log starts at an earlier offset) does not replace the leader in "
+    "two cases: an operator has chosen this leader, as with `trmq ha transfer`, or the leader's own retention has deleted those records "
+    "since its election. If an earlier leader had asked a member to take over, and that request arrives late, the current leader also "
+    "stays.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -558,10 +584,13 @@ def a_sound_leader_stays(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-20",
-    "The winner of an election serves no consumer while another voter, whose log has older records, catches up in order to become the "
-    f"master. The winner waits for that voter for {INTERIM_TIMEOUTS} election timeouts. If that voter has not caught up by then, the "
-    f"winner serves consumers at the latest {INTERIM_TIMEOUTS + 1} election timeouts after the election. If no other voter has older "
-    "records, the winner serves consumers within one election timeout.",
+    "In Raft mode, the winner of an election serves no consumer while another voter, which has older records (its log starts at an earlier "
+    "offset), catches up in order to become the master. Under the winner, consumers would skip those older records. The winner waits for "
+    f"that voter for {INTERIM_TIMEOUTS} election timeouts. If that voter has not caught up by then, the winner serves consumers at the "
+    f"latest {INTERIM_TIMEOUTS + 1} election timeouts after the election. If no other voter has older records, the winner serves consumers "
+    "within one election timeout. Exception: the winner of an election does not wait for a voter with older records if the winner got its "
+    "role by a leadership transfer. Nor does it wait if that voter does not answer, declines the role, or has a log that ends before the "
+    "winner's log begins.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=("vote",),
@@ -577,9 +606,12 @@ def interim_masters_serve_no_reads(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-21",
-    f"If a voter becomes the master and cannot commit, it steps down within {QUORUM_S:g} s, or within {QUORUM_S:g} election timeouts if "
-    "that is longer. After that, or after it has lost the election of a leadership transfer, this voter replaces no working master for "
-    f"{DECLINES_S:g} s, even if it is the preferred master. That waiting time doubles with each failure.",
+    f"In Raft mode, if a voter becomes the master and cannot commit, it steps down within {QUORUM_S:g} s, or within {QUORUM_S:g} election "
+    "timeouts if that is longer. After that, or after it has lost the election of a leadership transfer, this voter replaces no working "
+    f"master for {DECLINES_S:g} s, even if it is the preferred master. That waiting time doubles with each failure, up to one hour. "
+    "Exception: a new master that cannot commit yet keeps its role while its promotion to master makes progress (P-RAFT-22). Exception: if "
+    "a voter has stepped down without any commit, and wins again within 10 minutes without a leadership transfer, its time limit for the "
+    "first commit doubles, up to 16 times the usual limit.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -597,10 +629,10 @@ def failing_voters_give_way(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-22",
-    "The winner of an election keeps its role while its promotion to master makes progress, or if the promotion takes less than "
-    f"{QUORUM_S:g} s. The broker group then commits within the time of that promotion plus {REPLACED_S:g} election timeouts. This is also "
-    "true after a master has given up its role. If each winner's promotion makes no progress for up to 12 s, the group commits within "
-    f"{SLOW_PROMOTIONS_S:g} s.",
+    "In Raft mode, the winner of an election keeps its role while its promotion to master (its work before it can serve as the master) "
+    f"makes progress, or if the promotion takes less than {QUORUM_S:g} s. The broker group then commits a record within the time of that "
+    f"promotion plus {REPLACED_S:g} election timeouts. This is also true after a master has given up its role. If each winner's promotion "
+    f"makes no progress for up to 12 s, the group commits a record within {SLOW_PROMOTIONS_S:g} s.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -620,9 +652,12 @@ def slow_winners_get_time(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-23",
-    "A requested leadership transfer begins if and only if the request goes to the leader, the target is a follower, and no transfer to "
-    "another member is running. The transfer ends when its target is lost or is removed from the group. The leader knows which followers "
-    "have answered within the last election timeout, and which followers decline to become the leader.",
+    "A leadership transfer that an operator requests, as with `trmq ha transfer`, begins if and only if the request goes to the leader, "
+    "the target is a follower, and no transfer to another member is running. The transfer ends when its target is lost or is removed from "
+    "the group. The leader knows which followers have answered within the last election timeout, and which followers decline to become the "
+    "leader. Exception: a master in Raft mode refuses a leadership transfer to a voter that declines the role, because that voter is "
+    "stopping, is unhealthy, lacks records, or has just failed to take over. Exception: a master in Raft mode refuses a second request for "
+    "a leadership transfer while it still carries out the first request, even if both name the same voter.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,

@@ -2,16 +2,18 @@
 
 A lite topic is a small, ordered stream of messages inside a parent topic. A consumer group subscribes to lite topics by name, or to all
 lite topics of the parent topic. The consumer group has a position in each lite topic, and moves that position by acknowledging (*acking*)
-messages. While a delivered message has no ack, the consumer group receives no further messages from that lite topic.
+messages. One receive request can get several consecutive messages of a lite topic. While a delivered message has no ack, later requests of
+the consumer group get no further messages from that lite topic.
 
 The clauses of this page are based on `PopLiteMessageProcessor` and `AckMessageProcessor#ackLite` in Apache RocketMQ's source code, and on
 the description of Apache RocketMQ in ref:features#lite.
 
 **Not promised**:
 
-- A delivered message that has no ack yet may become visible to the consumer group again when its master restarts or is replaced.
-- An ack may be lost if the broker has not confirmed it, or if it came before the ack of an earlier message of the same lite topic (a small,
-  ordered stream of messages inside a parent topic).
+- A message of a lite topic that was delivered, and has no ack yet, may be delivered to the consumer group again when the master restarts or
+  is replaced.
+- A consumer's ack may be lost if the broker has not confirmed it, or if it came before the ack of an earlier message of the same lite topic
+  (a small, ordered stream of messages inside a parent topic).
 - trmq promises nothing about a lite topic (a small, ordered stream of messages inside a parent topic) that has expired, or in which a
   subscription has moved the consumer group to another position.
 """
@@ -109,8 +111,11 @@ def steps(history: History) -> Iterator[tuple[Event, Lines]]:
 
 @clause(
     "P-LITE-1",
-    "A consumer group processes each message of its lite topics whose send was answered with SEND_OK, within 20 s after the faults have "
-    "ended.",
+    "If a consumer group subscribes to a lite topic (a small, ordered stream of messages inside a parent topic), the group processes each "
+    "message of that lite topic whose send was answered with SEND_OK, within 20 s after the faults have ended. Exception: a consumer group "
+    "need not get a message if its lite topic has expired, if retention has deleted the message, or if a subscription has moved the group "
+    "past the message. Exception: a consumer group need not get a message of which faults have destroyed every copy that SEND_OK promised "
+    "(P-LOSS-1).",
     source=LITE,
     kind="eventually",
     mutants=("a_client_lists_its_lite_topics_only_once",),
@@ -125,8 +130,11 @@ def no_message_of_a_lite_topic_stays_unseen(history: History) -> Witnesses:
 
 @clause(
     "P-LITE-2",
-    "A consumer group receives a message of a lite topic only after it has processed all earlier messages of that lite topic. The check "
-    "of this clause knows only the earlier messages whose send was answered with SEND_OK.",
+    "A consumer group receives a message of a lite topic (a small, ordered stream of messages inside a parent topic) only after it has "
+    "processed all earlier messages of that lite topic. The check of this clause knows only the earlier messages whose send was answered "
+    "with SEND_OK. Exception: a consumer that asks for several messages in one request may receive several consecutive messages of a lite "
+    "topic together, in their order. Exception: earlier messages of a lite topic do not count if they have expired or were deleted, or if "
+    "a subscription has moved the consumer group past them.",
     source=LITE,
     mutants=("a_lite_pop_passes_a_message_without_an_ack",),
     modes=FEATURE_MODES,
@@ -140,8 +148,10 @@ def a_lite_topic_keeps_its_order(history: History) -> Witnesses:
 
 @clause(
     "P-LITE-3",
-    "After the broker has confirmed a consumer group's ack for a message of a lite topic, that message is not delivered to the group "
-    "again, not even by a restarted or a new master.",
+    "After the broker has confirmed a consumer group's ack for a message of a lite topic (a small, ordered stream of messages inside a "
+    "parent topic), that message is not delivered to the group again, not even by a restarted or a new master. Exception: an acknowledged "
+    "message of a lite topic is delivered again if a subscription moves the consumer group back to an earlier position. Exception: an ack "
+    "may be lost if faults destroy every copy of its record in the commit log, as for a message (P-LOSS-1).",
     source=LITE,
     mutants=("a_master_finds_no_lite_position_in_the_log",),
     modes=FEATURE_MODES,

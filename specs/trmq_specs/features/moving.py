@@ -11,14 +11,14 @@ The clauses of this page are based on the description of Apache RocketMQ and its
 
 - The clauses of this page promise nothing for a producer that uses a cached route for longer than `trmq cluster add` and `trmq cluster
   drain` wait for new routes to spread (35 s by default).
-- After a drain has moved a scheduled message to another broker group, it may be impossible to recall (cancel) that message. After an
-  interrupted drain, a scheduled message may be delivered more than once.
+- After a drain (`trmq cluster drain`) has moved a scheduled message to another broker group, it may be impossible to recall (cancel) that
+  message. After an interrupted drain, a scheduled message may be delivered more than once.
 - A topic's messages may get out of order if adding or draining a broker group changes the topic's queues while the sends are not paused.
-  The option `--ordered pause` pauses the sends.
-- A broadcasting consumer may miss the messages that were sent to a new queue while that consumer was stopped. If the broker group was added
-  without `trmq cluster add`, other stopped consumers may miss these messages too, if the topic's older broker groups run Apache's brokers,
-  are retired, or belong to another cluster.
-- A drain does not move messages that were already consumed. They stay in the drained broker group.
+  The option `--ordered pause` of `trmq cluster add` and `trmq cluster drain` pauses the sends.
+- A broadcasting consumer may miss the messages that were sent to a new queue while that consumer was stopped. Other stopped consumers may
+  miss these messages too if two things are true. First, the new queue's broker group was added without `trmq cluster add`. Second, the
+  topic's older broker groups run Apache's brokers, are retired, or belong to another cluster.
+- A drain (`trmq cluster drain`) does not move messages that were already consumed. These messages stay in the drained broker group.
 """
 
 from __future__ import annotations
@@ -142,8 +142,10 @@ class Debts:
 
 @clause(
     "P-MOV-1",
-    "When `trmq cluster add` has finished, each consumer group of a topic has a committed offset in each new queue of that topic. For a "
-    "consumer group that was not running, this offset is the beginning of the queue.",
+    "When an operator's command `trmq cluster add` has finished adding a broker group, each consumer group of a topic has a committed "
+    "offset in each new queue of that topic. For a consumer group that was not running, this offset is the beginning of the queue. "
+    "Exception: `trmq cluster add` need not create an offset for a consumer group that has no committed offset in the topic yet, such as a "
+    "broadcasting group. Exception: `trmq cluster add` creates no offset in a queue that already has messages.",
     source=STARTS,
     modes=FEATURE_MODES,
     mutants=("add_gives_no_offsets",),
@@ -158,9 +160,12 @@ def no_group_skips_a_new_queue(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-2",
-    "After a broker group has been drained, the operator can stop it permanently. Each consumer group still receives every acknowledged "
-    "message, scheduled message and committed transaction, or has it as a dead letter in another broker group. No message arrives before "
-    "it is due. Exception: a scheduled message may arrive early after the clock faults that P-TMR-1 lists.",
+    "After an operator has drained a broker group with `trmq cluster drain`, the operator can stop that broker group permanently. Each "
+    "consumer group still receives every acknowledged message, scheduled message and committed transaction, or has it as a dead letter in "
+    "another broker group. No message arrives before it is due. Exception: a scheduled message may arrive early after the faults of a "
+    "broker's clock that P-TMR-1 lists. Exception: `trmq cluster drain --force` does not wait for broadcasting consumers, and does not "
+    "make sure that consumers have got the messages of static, compaction or lite topics, or the messages that an Apache broker keeps in "
+    "RocksDB.",
     source=RECALL,
     modes=FEATURE_MODES,
     mutants=(
@@ -184,10 +189,10 @@ def nothing_stays_behind(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-3",
-    "Adding a broker group, draining one, or undoing a drain does not make any broker refuse a send, except a send to a topic that the "
-    "command has paused. This also holds for a producer whose cached route is 30 s old. The check of this clause looks only for the "
-    "refusal NO_PERMISSION, with which a broker refuses sends to a read-only topic. It accepts other errors, because the faults of the "
-    "same run cause errors too.",
+    "No broker refuses a send because an operator adds a broker group (`trmq cluster add`), drains a broker group (`trmq cluster drain`) "
+    "or undoes a drain (`trmq cluster drain --undo`), except a send to a topic that the command has paused (`--ordered pause`). This also "
+    "holds for a producer whose cached route is 30 s old. The check of this clause looks only for the refusal NO_PERMISSION, with which a "
+    "broker refuses sends to a read-only topic. The check accepts other errors, because the faults of the same test run cause errors too.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("drain_refuses_sends_at_once",),
@@ -201,10 +206,11 @@ def no_send_is_refused(history: History) -> Witnesses:
 
 @clause(
     "P-MOV-4",
-    "If sends are paused while a broker group is added or drained (`--ordered pause`), an orderly consumer finishes a message before it "
-    "receives the next message with the same sharding key from another queue. The check of this clause judges the messages whose send "
-    "was answered with SEND_OK, from a producer that sends one message at a time. Exception: if a broker group has no master and is "
-    "therefore missing from a producer's route, that producer moves sharding keys to other queues without a pause.",
+    "If an operator runs `trmq cluster add` or `trmq cluster drain` with `--ordered pause`, which pauses the sends to ordered topics, an "
+    "orderly consumer finishes a message before it receives the next message with the same sharding key from another queue. The check of "
+    "this clause judges the messages whose send was answered with SEND_OK, from a producer that sends one message at a time. Exception: if "
+    "a broker group has no master and is therefore missing from a producer's route, that producer moves sharding keys to other queues "
+    "without a pause. Exception: a scheduled message that becomes due during the pause of the sends has no place in the order.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("a_pause_waits_for_no_consumer",),
@@ -230,9 +236,12 @@ def a_pause_keeps_the_order(history: History) -> Witnesses:
 @clause(
     "P-MOV-5",
     "If a topic gets new queues while a consumer group is stopped, that group later receives the messages stored in the new queues, even "
-    "though it is set to start at the last offset. This also holds for new queues in another broker group. A new consumer group with that "
-    "setting is treated differently: if there is no fault, its push consumer receives none of the stored messages of a queue whose first "
-    "message is already deleted.",
+    "if it is set to start at the last offset (CONSUME_FROM_LAST_OFFSET). This also holds for new queues in another broker group. A new "
+    "consumer group with that setting is treated differently: if there is no fault, its push consumer receives none of the stored messages "
+    "of a queue whose first message is already deleted. Exception: a stopped consumer group may skip the messages of a new broker group "
+    "that was added without `trmq cluster add`, if that broker group cannot ask the topic's older broker groups about the consumer group. "
+    "That is so, for example, if these run Apache's brokers, are retired, or belong to another cluster. Exception: a stopped broadcasting "
+    "consumer may skip the messages in new queues.",
     source=STARTS,
     kind="eventually",
     modes=FEATURE_MODES,

@@ -3,13 +3,13 @@
 With pop consumption, the broker gives a message to one consumer of a consumer group, and hides the message from that group for a period
 called the *invisible time*. If the consumer does not acknowledge (*ack*) the message in that time, the broker delivers it again. After the
 consumer group's last allowed attempt, the message becomes a dead letter. An orderly consumer group receives no message from a queue before
-it has acknowledged the earlier messages of that queue.
+it has acknowledged the earlier messages of that queue, except those that it receives in the same pop request.
 
-While a broker group in master-slave mode (without elections) has no master, a slave serves the pops of the consumer groups that are not
-orderly.
+While a broker group in master-slave mode (without elections) has no master, a slave serves the pop requests of the consumer groups that are
+not orderly, unless the slave has `slaveReadEnable=false`.
 
-The master of a broker group without elections confirms acks even while its disk is full, so that its consumers can continue. It writes
-these acks to the disk when there is free space again.
+The master of a broker group without elections confirms the acks of popped messages even while its disk is full, so that its consumers can
+continue. The master writes these acks to the disk when there is free space again.
 
 The clauses of this page are based on the classes `PopMessageProcessor` and `AckMessageProcessor` in Apache RocketMQ's source code, and on
 the description of Apache RocketMQ in ref:features#3.
@@ -18,14 +18,15 @@ the description of Apache RocketMQ in ref:features#3.
 
 - If the master fails and its record of a pop is lost, the popped message may become visible again early, and its delivery attempts may not
   be counted.
-- An ack may be lost if the broker has not confirmed it, or if a master without elections could not write it because its disk was full.
-- If a slave has confirmed an ack, the ack is not final: the message may be delivered again. A slave also may not know of all acks and all
-  delivery attempts.
+- The ack of a popped message may be lost if the broker has not confirmed it, or if a master without elections could not write it because
+  its disk was full.
+- If a slave has confirmed the ack of a popped message, the ack is not final: the message may be delivered again. A slave also may not know
+  of all acks and all delivery attempts.
 - An ack is not final if a gRPC simple consumer of an orderly consumer group sends it before the ack of an earlier message of the same
   queue. As in Apache RocketMQ, the ack of the later message takes effect only together with the ack of the earlier message. If the broker
   delivers the earlier message again, it also delivers the messages after it again.
-- After a crash or a failover, a message may become a dead letter more than once. The master avoids a second dead letter only if it finds
-  the first one with a short search in the key index.
+- After a crash or a failover, a popped message may become a dead letter more than once. The master avoids a second dead letter only if it
+  finds the first dead letter with a short search in the key index.
 - A consumer group that is not orderly may receive messages in any order.
 """
 
@@ -197,7 +198,9 @@ def steps(history: History) -> Iterator[tuple[Event, Jobs]]:
 @clause(
     "P-POP-1",
     "Each consumer group that consumes by pop processes each message whose send was answered with SEND_OK, or the message becomes a dead "
-    "letter of that group. This happens within 90 s after the faults have ended.",
+    "letter of that group. This happens within 90 s after the faults have ended. Exception: a consumer group need not get a message that "
+    "retention has deleted, that its filter excludes, or that lies before the offset at which the group starts. Exception: a consumer "
+    "group need not get a message of which faults have destroyed every copy that SEND_OK promised (P-LOSS-1).",
     source=POP,
     kind="eventually",
     mutants=("the_offset_passes_popped_messages",),
@@ -213,8 +216,11 @@ def no_popped_message_is_lost(history: History) -> Witnesses:
 @clause(
     "P-POP-2",
     "The broker does not deliver a popped message again more than half a second before its invisible time ends, unless there was a fault "
-    "since the delivery. If the consumer has changed the invisible time, the latest change counts. A change or a restart of the master "
-    "counts as a fault here only if it loses records, or if it happens within 0.1 s of the pop.",
+    "since the delivery. The invisible time is the period for which the broker hides a popped message from its consumer group. If the "
+    "consumer has changed the invisible time, the latest change counts. A change or a restart of the master counts as a fault here only if "
+    "it loses records, or if it happens within 0.1 s of the pop. Exception: a popped message may be delivered again early after an "
+    "operator has reset the consumer group's offset with `trmq group reset`. Exception: if an orderly consumer repeats a pop request with "
+    "the same attempt id (attemptId), it gets the same messages again at once.",
     source=POP,
     mutants=("a_change_keeps_the_old_deadline",),
     modes=FEATURE_MODES,
@@ -243,11 +249,15 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
 
 @clause(
     "P-POP-3",
-    "After a master has confirmed the ack of a popped message, no master delivers that message again, not even a restarted or a new "
-    "master. A delivery that was already on its way may still arrive within half a second. Exception: a message may be delivered again "
-    "after its confirmed ack if all of these are true: the master of a broker group without elections ran out of disk space or file "
-    "descriptors before the ack, that master stopped after the ack, and the broker group did not run for 30 s without a fault between the "
-    "shortage and the stop.",
+    "After a master has confirmed the ack of a popped message, no master delivers that message to the same consumer group again, not even "
+    "a restarted or a new master. A delivery that was already on its way may still arrive within half a second. Exception: a message may "
+    "be delivered again after its confirmed ack if all of these are true: the master of a broker group without elections ran out of disk "
+    "space or file descriptors before the ack, that master stopped after the ack, and the broker group did not run for 30 s without a "
+    "fault between that shortage of space or descriptors and the stop. Exception: an acknowledged message is delivered again after an "
+    "operator has reset the consumer group to an earlier offset with `trmq group reset`. Exception: if a gRPC simple consumer of an "
+    "orderly consumer group acks a message before an earlier message of the same queue, that ack takes effect only together with the ack "
+    "of the earlier message. Exception: an ack may be lost if faults destroy every copy of its record in the commit log, as for a message "
+    "(P-LOSS-1).",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms an ack whose receipt handle is out of date, and delivers the message again",
@@ -265,10 +275,12 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
 
 @clause(
     "P-POP-4",
-    "A consumer group that is not orderly receives a popped message again at most retryMaxTimes times, counting the earlier deliveries "
-    "that the master knows of. In every consumer group, orderly or not, the retry count of a delivered message includes these known "
-    "earlier deliveries. A message that becomes a dead letter is stored as a dead letter only once. This also holds if the master dies "
-    "just after it has stored the dead letter, provided that the next master finds that dead letter with a short search in the key index.",
+    "A consumer group that is not orderly receives a popped message again at most as often as the group's setting retryMaxTimes allows, "
+    "counting the earlier deliveries that the master knows of. In every consumer group, orderly or not, the retry count of a delivered "
+    "message includes these known earlier deliveries. A message that becomes a dead letter is stored as a dead letter only once. This also "
+    "holds if the master dies just after it has stored the dead letter, provided that the next master finds that dead letter with a short "
+    "search in the key index. Exception: a delivery does not count for retryMaxTimes or for the retry count if the consumer gives the "
+    "message back without having tried to process it.",
     source=POP,
     mutants=("attempts_have_no_limit",),
     upstream="does not limit the number of deliveries",
@@ -288,10 +300,12 @@ def attempts_are_limited(history: History) -> Witnesses:
 
 @clause(
     "P-POP-5",
-    "An orderly consumer group that consumes by pop receives a message only after it has processed all earlier messages of the same "
-    "queue. Earlier messages that have become dead letters of that group do not count. The check of this clause knows only the earlier "
-    "messages whose send was answered with SEND_OK. It reads the dead letters at the end of the run, so it does not judge when a message "
-    "became a dead letter.",
+    "An orderly consumer group that consumes by pop receives a message only after it has processed all earlier messages of the same queue. "
+    "Earlier messages that have become dead letters of that group do not count. The check of this clause knows only the earlier messages "
+    "whose send was answered with SEND_OK. The check reads the dead letters at the end of the test run, so it does not judge when a "
+    "message became a dead letter. Exception: an orderly consumer that asks for several messages in one pop request may receive several "
+    "consecutive messages of a queue together, in their order. Exception: earlier messages of a queue do not count if retention has "
+    "deleted them, if the filter of the consumer group excludes them, or if they lie before the offset at which the group starts.",
     source="ref:features#3.4",
     mutants=("an_orderly_queue_is_never_locked",),
     modes=FEATURE_MODES,
@@ -307,11 +321,11 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 
 @clause(
     "P-POP-6",
-    "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pops while that master is "
-    "down. A consumer group that is not orderly receives its messages from the slave within 10 s. The check of this clause judges a "
-    "consumer group that starts after the kill, and the messages that the slave had copied before the kill. Exception: the slave need "
-    "not serve a consumer group's pops if the group would have to start at the slave's first message, and retention has deleted older "
-    "messages that the master may still have.",
+    "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pop requests while that master "
+    "is down. A consumer group that is not orderly receives its messages from the slave within 10 s. The check of this clause judges a "
+    "consumer group that starts after the kill, and the messages that the slave had copied before the kill. Exception: the slave need not "
+    "serve a consumer group's pops if the group would have to start at the slave's first message, and retention has deleted older messages "
+    "that the master may still have. Exception: a slave with slaveReadEnable=false serves no pop requests.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),
@@ -357,10 +371,13 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
 @clause(
     "P-POP-7",
     "If there is no fault, the broker answers a waiting pop request within half a second after a message has become visible. A message "
-    "becomes visible when it is sent, when its invisible time ends, or when an orderly consumer group acks the message before it. After "
-    "that half second, no pop request that asks for this message gets an empty answer. Here, a change or a restart of the master counts "
-    "as a fault under the same conditions as in P-POP-2. In master-slave mode (without elections), the first 2 s of a master that has a "
-    "slave also count as a fault.",
+    "becomes visible when it is sent, when its invisible time (the period for which the broker hides a popped message) ends, or when an "
+    "orderly consumer group acks the message before it. After that half second, no pop request that asks for this message gets an empty "
+    "answer. Here, a change or a restart of the master counts as a fault only if it loses records, or if it happens within 0.1 s of a pop. "
+    "In master-slave mode (without elections), the first 2 s of a master that has a slave also count as a fault. Exception: a pop request "
+    "need not get a visible message that another pop request of the same consumer group gets. Exception: a pop request may wait for longer "
+    "if an operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group pause`), or if the "
+    "group has reached a limit for popped messages without an ack.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",

@@ -13,10 +13,12 @@ code, and on the description of Apache RocketMQ in ref:store#2.4, #3.
 
 **Not promised**:
 
-- A query may miss a message that consumers cannot read yet, or that retention has deleted.
-- A query does not order messages by time if they have the same store time. Among these messages, those that are latest in the commit log
-  are returned first.
-- One query returns at most 64 messages, even if more messages match.
+- A query by key may miss a message that consumers cannot read yet, or that retention has deleted. A broker with `messageIndexEnable=false`
+  adds no message to the key index.
+- If messages have the same store time, a query by key orders them by their position in the commit log, and returns the latest message
+  first.
+- One query by key returns at most `maxMsgsNumBatch` messages (64 by default) and about 16 MiB, even if more messages match. A query by
+  unique key (the message id) returns at most `defaultQueryMaxNum` messages (32 by default).
 - After the wall clock was set back by more than a minute, the broker may find a wrong queue offset for a time.
 """
 
@@ -118,8 +120,9 @@ def collides(ask: KeyQueried, stored: MessageList) -> bool:
 @clause(
     "P-IDX-1",
     "A query by key returns only messages that have the requested topic and key, and were stored in the requested time range (with a "
-    "precision of one second). The query returns the newest messages first. It returns at most the requested number of messages, and "
-    "never more than 64.",
+    "precision of one second). The query returns the newest messages first. It returns at most the requested number of messages, and never "
+    "more than maxMsgsNumBatch (64 by default). Exception: a query by unique key (the message id, UNIQ_KEY) ignores the requested number "
+    "of messages, and returns at most defaultQueryMaxNum messages (32 by default).",
     source=ARTICLE,
     mutants=("index_wrong_topic", "collision_is_shown", "time_is_ignored", "gives_without_end", "oldest_come_first"),
     upstream="also returns messages whose key only has the same hash, and the client has to filter them out",
@@ -133,9 +136,12 @@ def only_what_was_asked_for(history: History) -> Witnesses:
 
 @clause(
     "P-IDX-2",
-    "A query by any key of a message finds that message, if the broker has acknowledged the message and retention has not deleted it. "
-    "This also holds after any kind of stop and a restart. If a result already has the maximum number of messages, older messages may be "
-    "missing from it.",
+    "A query by any key of a message finds that message, if the broker has acknowledged the message and retention has not deleted it. This "
+    "also holds after any kind of stop and a restart. If a result already has the maximum number of messages (P-IDX-1), older messages may "
+    "be missing from it. Exception: older messages may also be missing from a result that has reached about 16 MiB. Exception: a query "
+    "need not find a message that consumers cannot read yet, a message of a deleted topic, or a message that the broker stored under "
+    "messageIndexEnable=false. Exception: a query may miss the messages of a damaged index file, until the broker has built that file "
+    "again.",
     source=ARTICLE,
     faults=STOPS,
     mutants=("index_is_not_rebuilt", "one_file_is_asked", "last_key_is_left_out"),
@@ -148,8 +154,8 @@ def everything_is_found(history: History) -> Witnesses:
 
 @clause(
     "P-IDX-3",
-    "If two message keys have the same hash, a query for either key finds the messages with that key. The hash collision adds no wrong "
-    "message to the result, and hides no message.",
+    "If two message keys have the same hash in the key index, a query for either key finds the messages with that key. The hash collision "
+    "adds no wrong message to the result, and hides no message.",
     source=f"{QUERY}; ref:ha-semantics#P-IDX-3",
     mutants=("collision_hides", "collision_is_shown"),
     upstream="broken: messages with a colliding key are returned, and count towards the maximum number of results (ref:store#S10)",
@@ -164,7 +170,9 @@ def collisions_do_not_matter(history: History) -> Witnesses:
     "P-TIME-1",
     "If a client asks for the queue offset of a time with the boundary LOWER, it gets the offset of the first message that was stored at "
     "that time or later. If there is no such message, it gets the queue's end. With the boundary UPPER, the client gets the offset of the "
-    "last message that was stored at that time or earlier. If there is no such message, it gets the queue's beginning.",
+    "last message that was stored at that time or earlier. If there is no such message, it gets the queue's beginning. Exception: the "
+    "offset for a time may be wrong if the store times in the queue decrease, which can happen after the broker's wall clock was set back "
+    "by more than a minute.",
     source="org.apache.rocketmq.store.ConsumeQueue#getOffsetInQueueByTime",
     mutants=("time_search_off_by_one", "upper_is_lower"),
     upstream="holds while the clock does not go back (ref:store#S5)",
