@@ -42,11 +42,14 @@ not apply, or a *condition*, which must be true for the promise to apply. The ta
 
 | Row | Meaning |
 | --- | --- |
-| Kind | The kind of the clause. *Seen by clients* means that the check needs only requests and answers, so it can check any cluster. The \
-checks of the other clauses must also observe the disks and the network connections. |
+| Kind | The kind of the clause: *must*, *eventually* or *may*. *Seen by clients* means that the clause's check needs only requests and \
+answers, so it can check any cluster. The checks of the other clauses must also observe the disks and the network connections. |
 | Where | The deployments to which the clause applies: `single` (one master), `masters` (several masters without slaves), `async-pair` or \
-`sync-pair` (a master and a slave, with asynchronous or synchronous replication), `controller` (controller mode), `vote` (Raft mode). |
-| Faults | The kinds of fault that matter for the clause. "any or none" means that the clause is not about a particular kind of fault. |
+`sync-pair` (a master and a slave, with asynchronous or synchronous replication), `controller` (controller mode), `vote` (Raft mode). \
+"every deployment" stands for the first four, which have no elections. For the last two, see also the pages on \
+[elections](spec/elections.md), [Raft](spec/raft.md) and [the controller](spec/controller.md). |
+| Faults | The kinds of fault that matter for the clause. [The tables of faults](../internals/fault-counts.md) explain their names. \
+"any or none" means that the clause is not about a particular kind of fault. |
 | Source | What the clause is based on: an article about RocketMQ, a class of Apache's source code, or a page of this manual. |
 | Apache RocketMQ 5.4.0 | "holds" if Apache RocketMQ keeps the same promise. Otherwise the row says how Apache RocketMQ differs, or that \
 its behaviour was not compared. |

@@ -1,16 +1,17 @@
 """# Acknowledgements: the meaning of SEND_OK with slaves
 
-A SYNC_MASTER answers a send only after the master and the slave have written the message. An ASYNC_MASTER answers as soon as it has written
-the message itself (ref:articles#replication, #deployment-modes). The master's settings say how many *copies* a record needs: that many
-brokers, the master included, must have written the record. A slave counts once, however many connections it has. Only the bytes that the
-slave has really written count. Under SYNC_FLUSH, only the bytes that would survive a power loss count.
+This page is about broker groups without elections. By default, a SYNC_MASTER answers a send with SEND_OK only after the master and one
+slave have written the message. An ASYNC_MASTER waits only for its own copy (ref:articles#replication, #deployment-modes). A SYNC_MASTER's
+setting `inSyncReplicas` says how many *copies* a record (a message in the commit log) needs: that many brokers, the master included, must
+have written the record. A slave counts once, however many connections it has. Only the bytes that the slave has really written count. If a
+broker uses SYNC_FLUSH, only its bytes that would survive a power loss count.
 
-If the master's answer is lost, the producer sends the message to another master, and the message is stored twice (see the page
+If a master's answer to a send is lost, the producer may send the message to another master. The message is then stored twice (see the page
 `duplicates`).
 
-If no slave is connected, a SYNC_MASTER stores the record as its flush mode requires, and answers SLAVE_NOT_AVAILABLE. If the slaves are too
-slow, the master answers FLUSH_SLAVE_TIMEOUT. If fewer than `minInSyncReplicas` brokers are in sync, the master refuses the message before
-it stores anything.
+If a SYNC_MASTER needs a slave's copy and no slave is connected, the master stores the record as its flush mode requires, and answers
+SLAVE_NOT_AVAILABLE. If the slaves are too slow, the master answers FLUSH_SLAVE_TIMEOUT. If fewer than `minInSyncReplicas` brokers are in
+sync, the master refuses the message instead, before it stores anything.
 
 The clauses of this page are also based on `CommitLog#calcNeedAckNums` and `GroupTransferService` in the source code of Apache RocketMQ
 5.4.0.
@@ -19,8 +20,8 @@ The clauses of this page are also based on `CommitLog#calcNeedAckNums` and `Grou
 
 - If the answer to a send is not SEND_OK, the message may or may not be stored. Only a refusal is definite: a refused message is not stored.
 - While the operating system blocks a master's write to the disk, the master may answer sends late.
-- While one of the registered slaves has not identified itself to the master, the master may fail to detect a false slave. A false slave is
-  a peer that speaks only Apache's replication protocol, and reports valid offsets but writes nothing.
+- While one of the registered slaves has not identified itself to the master (Apache's slaves never do), the master may fail to detect a
+  false slave. A false slave is a peer that speaks only Apache's replication protocol, and reports valid offsets but writes nothing.
 - If the master's own copy is enough for a send (`inSyncReplicas=1`, `WAIT=false`, ASYNC_MASTER), SEND_OK promises nothing about the slaves.
 """
 
@@ -389,8 +390,9 @@ def is_in_time(ask: SendReceived, answer: SendAnswered, limit_s: float, faults: 
 @clause(
     "P-ACK-1",
     "If a SYNC_MASTER needs k copies of a record, it answers SEND_OK only after k-1 different slaves have reported that they have the log "
-    "at least up to the record's end. The master's own copy is one of the k. Exception: the promise does not apply to a message with the "
-    "property WAIT=false, with which the producer asks the master not to wait.",
+    "at least up to the record's end. The master's own copy is one of the k copies. The setting inSyncReplicas gives the number k, and "
+    "enableAutoInSyncReplicas can lower it. Exception: the promise does not apply to a message with the property WAIT=false, with which "
+    "the producer asks the master not to wait.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "two_connections_count_twice", "believes_any_report", "a_retry_is_answered_at_once"),
     upstream="holds with inSyncReplicas=2; with the default of 1, the master waits for no slave; one slave on two connections counts twice",
@@ -422,7 +424,10 @@ def ok_without_slaves(history: History) -> Iterator[object]:
     "If a message has the property WAIT=false, the master answers within 0.25 s, without waiting for the flush to disk or for a slave. "
     "The answer never reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, "
     "the answer to a send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has "
-    "no time limit.",
+    "no time limit. Exception: the answer to a send may come later while the master transfers leadership to a slave, or if the message "
+    "has many or long message keys and the master's key index lags behind. Exception: the master ignores WAIT=false in the copy of a "
+    "failed message that a consumer sends to its retry topic, because the consumer then commits its offset beyond the original message. "
+    "Exception: the master may ignore WAIT=false in a batch that comes through Apache's proxy.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -442,10 +447,13 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-4",
-    "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout or the flush "
-    "timeout, whichever is longer, plus 0.25 s. No answer is required if the producer's connection ends or the master stops first. As in "
-    "P-ACK-3, a slow disk extends the time limit, and a pause of the master removes it. The record stays in the master's log until the "
-    "record expires, the machine fails, the log is corrupted, or the master becomes a slave.",
+    "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout or syncFlushTimeout, "
+    "whichever is longer, plus 0.25 s. The record stays in the master's commit log until the record expires, the master's machine fails, "
+    "the log is corrupted, or the master becomes a slave. Exception: no answer is required if the send is one-way, or if the producer's "
+    "connection ends or the master stops before the answer. Exception: while the master's disk is slow, and for 10 s after that, the "
+    "answer may take 10 s longer. Exception: if the master's process is paused during a request, the answer to that request has no time "
+    "limit. Exception: the answer to a send may come later while the master transfers leadership to a slave, or if the message has many "
+    "or long message keys and the master's key index lags behind.",
     source=TRANSFER,
     kind="eventually",
     mutants=("slave_timeout_forgotten", "late_record_dropped"),
@@ -504,7 +512,9 @@ def everyone_is_answered(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-5",
-    "If a master refuses a message because too few replicas are in sync, no broker has that message in its commit log.",
+    "If a master refuses a message because fewer than minInSyncReplicas brokers are in sync, no broker has that message in its commit "
+    "log. Exception: if the producer has sent the same message more than once, a master may have accepted and stored it in another "
+    "attempt.",
     source="org.apache.rocketmq.store.CommitLog#asyncPutMessage",
     mutants=("refused_is_stored",),
     upstream="not in DLedger mode",
@@ -530,9 +540,9 @@ def refused_is_nowhere(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-6",
-    "SEND_OK means that at least minInSyncReplicas brokers, the master included, have the record. This is true however few slaves are in "
-    "sync. Exception: the promise does not apply to a message with the property WAIT=false, with which the producer asks the master not "
-    "to wait.",
+    "SEND_OK from a SYNC_MASTER means that at least minInSyncReplicas brokers, the master included, have the message's record. This is "
+    "true however few slaves are in sync. Exception: the promise does not apply to a message with the property WAIT=false, with which the "
+    "producer asks the master not to wait.",
     source="org.apache.rocketmq.store.CommitLog#calcNeedAckNums, enableAutoInSyncReplicas",
     mutants=("lowered_to_one",),
     modes=SYNC_PAIR,
@@ -546,9 +556,9 @@ def never_below_the_minimum(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-7",
-    "A master accepts a message only if at least minInSyncReplicas brokers, the master included, are in sync. A slave is in sync if it is "
-    "less than haMaxGapNotInSync bytes behind the master. Exception: the promise does not apply to a message with the property "
-    "WAIT=false, with which the producer asks the master not to wait.",
+    "A SYNC_MASTER accepts a message only if at least minInSyncReplicas brokers, the master included, are in sync. A slave is in sync if "
+    "it is connected, and its commit log is less than haMaxGapNotInSync bytes behind the master's log. Exception: the promise does not "
+    "apply to a message with the property WAIT=false, with which the producer asks the master not to wait.",
     source="org.apache.rocketmq.store.ha.DefaultHAService#inSyncReplicasNums",
     mutants=("gap_ignored",),
     modes=SYNC_PAIR,
@@ -582,9 +592,10 @@ def stragglers_do_not_count(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-8",
-    "If a SYNC_MASTER needs k copies of a record and answers SEND_OK, then k-1 slaves have written the record. Under SYNC_FLUSH, these "
-    "slaves have also flushed the record to disk. Exception: the promise does not apply to a message with the property WAIT=false, with "
-    "which the producer asks the master not to wait.",
+    "If a SYNC_MASTER needs k copies of a record and answers SEND_OK, then k-1 slaves have written the record. Each of these slaves that "
+    "uses SYNC_FLUSH has also flushed the record to disk. The master's own copy is one of the k copies. The setting inSyncReplicas gives "
+    "the number k, and enableAutoInSyncReplicas can lower it. Exception: the promise does not apply to a message with the property "
+    "WAIT=false, with which the producer asks the master not to wait.",
     source=BOTH_WROTE,
     mutants=("ack_before_report", "report_before_write", "report_before_sync", "believes_any_report", "any_peer_is_a_slave"),
     upstream="broken: a slave reports the bytes in its page cache, in every flush mode",
@@ -605,11 +616,15 @@ def written_before_ok(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-9",
-    "If a SYNC_MASTER needs a slave and no slave is connected, it answers the first attempt of a send with SLAVE_NOT_AVAILABLE, never "
-    "with SEND_OK. The master answers at once, or under SYNC_FLUSH after the flush. The master may take 0.25 s to notice that no slave is "
-    "connected, also after a pause of its process. Exception: the promise does not apply to a message with the property WAIT=false, with "
-    "which the producer asks the master not to wait. Exception: as in P-ACK-3, the master may answer later if its disk is slow. "
-    "Exception: the promise does not apply to a send that a pause of the master's process interrupts.",
+    "If a SYNC_MASTER needs a slave's copy and no slave is connected, the master answers the first attempt of a send with "
+    "SLAVE_NOT_AVAILABLE, never with SEND_OK. The master answers at once, or under SYNC_FLUSH after the flush. The master may take 0.25 s "
+    "to notice that no slave is connected, also after a pause of its process. Exception: the promise does not apply to a message with the "
+    "property WAIT=false, with which the producer asks the master not to wait. Exception: while the master's disk is slow, and for 10 s "
+    "after that, the answer may take 10 s longer. Exception: the promise does not apply to a send that a pause of the master's process "
+    "interrupts. Exception: if minInSyncReplicas is 2 or more, a master without a slave refuses the message instead (P-ACK-7). Exception: "
+    "under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT if the flush takes longer than syncFlushTimeout. Exception: the promise does not "
+    "apply if a slave connects before the master has answered. Exception: the answer to a send may come later while the master transfers "
+    "leadership to a slave, or if the message has many or long message keys and the master's key index lags behind.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -650,7 +665,9 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
 @clause(
     "P-ACK-10",
     "Under SYNC_FLUSH, a master flushes a record before it answers, even if it has no slave. So when the producer gets "
-    "SLAVE_NOT_AVAILABLE, the record is durable on the master's disk.",
+    "SLAVE_NOT_AVAILABLE, the record is durable on the master's disk (it would survive a power loss). Exception: if the flush takes "
+    "longer than syncFlushTimeout, the master answers with a timeout status before the flush has ended. Exception: the promise does not "
+    "apply to a message with the property WAIT=false, with which the producer asks the master not to wait.",
     source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA",
     mutants=("alone_skips_the_flush",),
     modes=SYNC_PAIR,
@@ -667,9 +684,9 @@ def alone_is_durable_all_the_same(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-11",
-    "If a SYNC_MASTER needs a slave's copy, it gives consumers no record that all connected slaves still lack. A record is not held back "
-    "if it was stored before these slaves connected, or while no slave was in sync. A slave that is haMaxGapNotInSync bytes or more "
-    "behind is not in sync, and delays no consumer.",
+    "If a SYNC_MASTER needs a slave's copy, it gives consumers no record that all connected slaves still lack. The master does not "
+    "withhold a record that it stored before these slaves connected, or while no slave was in sync. A slave that is haMaxGapNotInSync "
+    "bytes or more behind is not in sync, and delays no consumer.",
     source="ref:articles#reliability",
     mutants=("readers_run_ahead", "readers_run_ahead_when_a_slave_leaves"),
     upstream="broken: consumers get every record at once",
@@ -706,8 +723,8 @@ def nobody_reads_ahead(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-12",
-    f"After the last fault has ended, a producer that keeps sending gets SEND_OK within {RECOVERS_S:g} s. The conditions are that all "
-    "brokers of the broker group run, and that none of them has records that the master lacks.",
+    f"After the last fault has ended, a producer that keeps sending gets SEND_OK within {RECOVERS_S:g} s. This requires that all brokers "
+    "of the broker group run, and that none of them has records that the master lacks.",
     source=BOTH_WROTE,
     kind="eventually",
     mutants=("no_reconnect",),
@@ -741,12 +758,17 @@ def sends_succeed_again(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-13",
-    "The status in a master's answer says truthfully what the record still lacks. The master reports a timeout only after that timeout "
-    "has elapsed. It reports a missing slave only if no slave had reported its offset. It reports too few replicas only if fewer than "
-    "minInSyncReplicas brokers are in sync. In all other cases it reports success, and only after the flush and the copies that its "
-    "settings require. Two kinds of request get an error instead of a timeout status: the ack of a popped message, and the request with "
-    "which Java's consumer stores a failed message for a retry. If no slave is available, the master answers the ack of a popped message "
-    "with success.",
+    "The status in a master's answer says truthfully which flush or copy the stored record still lacks. The master answers "
+    "FLUSH_DISK_TIMEOUT or FLUSH_SLAVE_TIMEOUT only after that timeout has elapsed. It answers SLAVE_NOT_AVAILABLE only if no connected "
+    "slave had reported its log offset. It refuses a request for too few replicas only if fewer than minInSyncReplicas brokers are in "
+    "sync. In all other cases it reports success, and only after the flush and the copies that its settings require. Exception: some "
+    "requests get the error SYSTEM_ERROR instead of a timeout status. These are the ack of a popped message, a consumer's request to take "
+    "a failed message back for a retry, the recall of a scheduled message, and the requests of `trmq ha resend`. Exception: the copy of a "
+    "failed message that a consumer (such as Java's) sends to its retry topic gets SYSTEM_ERROR instead of a timeout status, unless it "
+    "comes directly from trmq's client. Exception: instead of SLAVE_NOT_AVAILABLE, the master reports success for the ack of a popped "
+    "message, a request to take a failed message back, and the recall of a scheduled message. It reports SYSTEM_ERROR for a request of "
+    "`trmq ha resend`. Exception: for a message with the property WAIT=false, the master reports success without waiting for the flush or "
+    "for a slave (P-ACK-3).",
     source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA, #calcNeedAckNums",
     mutants=("lowered_at_once", "a_late_ack_succeeds"),
     upstream="not compared",
@@ -761,8 +783,11 @@ def answers_are_justified(history: History) -> Witnesses:
 @clause(
     "P-ACK-14",
     "A master answers each request that stores records exactly once. The answer comes within 0.25 s after this request, and all requests "
-    "that the master read together with it, have the required flush and copies. If these do not come in time, the answer comes at the "
-    "request's timeout. A one-way request gets no answer.",
+    "that the master read together with it, are flushed and copied to slaves as the master's settings require. If the flush or the copies "
+    "take too long, the answer comes at the request's timeout (slaveTimeout or syncFlushTimeout). A one-way request gets no answer. "
+    "Exception: no answer is required if the client's connection ends or the master stops before the answer. Exception: while the "
+    "master's disk is slow, and for 10 s after that, the answer may take 10 s longer. Exception: if the master's process is paused during "
+    "a request, the answer to that request has no time limit.",
     source=TRANSFER,
     kind="eventually",
     mutants=("a_report_wakes_no_send",),
@@ -786,8 +811,10 @@ def answers_come_with_the_last_copy(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-15",
-    "If a SYNC_MASTER needs k copies, its consumers can read exactly up to the log offset that k-1 slaves in sync have reported. If fewer "
-    "than k-1 slaves are in sync, the master waits only for the slaves that are in sync.",
+    "If a SYNC_MASTER needs k copies of each record (its own included), its consumers can read exactly up to the log offset that k-1 "
+    "slaves in sync have reported. If fewer than k-1 slaves are in sync, the consumers wait only for the slaves that are in sync. A slave "
+    "is in sync if it is connected, and less than haMaxGapNotInSync bytes behind the master. Exception: under SYNC_FLUSH, consumers also "
+    "wait until the master has flushed a record (P-FLUSH-2).",
     source="ref:articles#reliability",
     mutants=("readers_wait_for_a_straggler",),
     upstream="broken: consumers get every record at once",
@@ -805,9 +832,9 @@ def readers_follow_the_quorum(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-16",
-    "For any log offset, a master knows whether a request that ends at or below that offset still waits for its answer. While such a "
-    "request waits, the master sends nothing to a new slave that skips the log up to that offset. Otherwise that slave's reports would "
-    "acknowledge a record that the slave does not have.",
+    "For any log offset, a master knows whether a request whose records end at or below that offset still waits for its answer. While "
+    "such a request waits, the master sends nothing to a new slave that begins to copy at that offset, and so skips the earlier part of "
+    "the log. Otherwise that slave's reports would acknowledge a record that the slave does not have.",
     source=TRANSFER,
     mutants=("no_send_seems_to_wait",),
     upstream="not compared",
@@ -828,7 +855,10 @@ def waiting_requests_are_known(history: History) -> Witnesses:
     "P-ACK-17",
     "If one slave stays dead, paused, cut off or slow, and the master can do without it, the broker group serves again within "
     f"{SPARES_S:g} s. Within that time, a producer that keeps sending gets SEND_OK again, and a consumer gets three of these messages. The "
-    "master can do without the slave if it needs two copies in a group of three brokers, or if enableAutoInSyncReplicas is on.",
+    "master can do without the slave if it needs two copies in a group of three brokers, or if enableAutoInSyncReplicas is on and at "
+    "least minInSyncReplicas brokers remain in sync. Exception: enableAutoInSyncReplicas does not help against a slow slave that stays "
+    "connected and less than haMaxGapNotInSync bytes behind. If the master needs that slave's copy, and the copy takes longer than "
+    "slaveTimeout, the send gets FLUSH_SLAVE_TIMEOUT.",
     source=NEED,
     kind="eventually",
     mutants=("the_quorum_is_never_lowered",),

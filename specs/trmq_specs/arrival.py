@@ -4,17 +4,18 @@ A fault from which a broker can recover loses no message or a few, depending on 
 stays in the commit log but reaches no consumer is lost too. The page `loss` says which messages must stay in the log. This page requires
 that the same messages reach the applications of a consumer group.
 
-Delivery depends on files outside the log: those with the consumer offsets, the progress of delayed messages, and the topics. After a power
-loss, each of these files may be newer than the log. A file may also belong to an earlier topic of the same name, or come from a machine
-whose log has diverged. The promised messages arrive, whichever of these files survive a power loss.
+Delivery depends on a broker's files outside the commit log: the files with the consumer offsets, the progress of delayed messages, and the
+topics. After a power loss, each of these files may be newer than the log. A file may also belong to an earlier topic of the same name, or
+come from a machine whose log has diverged. The messages that must stay in the log still reach the applications, whichever of these files
+survive a power loss.
 
 A *send-back* is the request with which a consumer returns a failed message to the broker. The broker then stores a copy for a retry.
 
 **Not promised**:
 
-- A failed message may not be delivered again if a consumer returned it for a retry just before a power loss, and another consumer of the
-  group kept running and was already beyond the message's offset. The reason is that the copy for the retry is in the master's log, and the
-  master waits for no slave.
+- A failed message may never be delivered again if a consumer returned it for a retry just before a power loss, and another consumer of the
+  group kept running and was already beyond the message's offset. This can happen if the power loss destroys each copy that the brokers have
+  stored for the retry, for example at a master that waits neither for a flush nor for a slave.
 - A delayed message may never be delivered if its topic was deleted before the message was due.
 - After a master has restarted with an empty data directory, an application may miss some of that master's messages, if the application
   pulls without waiting or chooses its own offsets. This master cannot distinguish an offset of its lost log from an offset that the
@@ -97,11 +98,15 @@ class Debts:
 
 @clause(
     "P-ALO-3",
-    "Each consumer group eventually handles every message that was answered with SEND_OK, or the message becomes a dead letter of that "
-    "group. This is true even if a fault leaves some of the broker's files newer or older than others. Exception: a message may stay "
-    "unhandled if faults destroyed every copy of it that SEND_OK promised (P-LOSS-1). Exception: a message may stay unhandled if a "
-    "consumer returned it for a retry, and faults destroyed every promised copy of the message's last retry while the consumer group had "
-    "a running consumer. Exception: a message may stay unhandled if its broker group deleted the topic after the send.",
+    "Each consumer group eventually handles every message whose send was answered with SEND_OK, or the message becomes a dead letter of "
+    "that group. This is true even if a fault leaves some of the broker's files (such as those with the consumer offsets or the topics) "
+    "newer or older than the commit log or than each other. Exception: a message may stay unhandled if faults destroyed every copy of it "
+    "that SEND_OK promised (P-LOSS-1). Exception: a message may stay unhandled if a consumer returned it for a retry, and faults "
+    "destroyed every promised copy of the message's last retry while the consumer group had a running consumer. Exception: a message may "
+    "stay unhandled if its broker group deleted the topic after the send. Exception: a consumer group need not get a message that its "
+    "filter excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages "
+    "before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it. Exception: a "
+    "broadcasting consumer gets no retries and makes no dead letters, so it skips a message that it fails to process.",
     source=ARTICLE,
     kind="eventually",
     faults=(*STOPS, "clock"),
@@ -130,9 +135,11 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
 @clause(
     "P-ALO-4",
     "After a topic is deleted, no consumer gets a message that was sent to the topic before the deletion. This is true whichever broker "
-    "becomes the master. Exception: a consumer may get a message of a deleted topic if no slave was present to learn of the deletion. "
-    "Exception: a consumer may get a delayed message of a deleted topic if, at the deletion, the message's brokers had not yet run for 70 "
-    "s without a fault since the message was due.",
+    "becomes the master. Exception: a consumer may get a message of a deleted topic if no slave was present to learn of the deletion, and "
+    "a slave later becomes the master. Exception: a consumer may get a delayed message of a deleted topic if, at the deletion, the "
+    "message's brokers had not yet run for 70 s without a fault since the message was due. Exception: a consumer may still give its "
+    "application the messages that it had pulled before the deletion. Exception: the dead letters that came from the deleted topic stay "
+    "in their dead-letter topic, where a consumer can read them.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )

@@ -1,8 +1,8 @@
 """# Bad input: malformed and unexpected traffic on a port
 
-The service continues and loses no data (ref:articles#continuity). Any program can connect to a port that it can reach: a browser, a port
-scanner, a client of another version, or a peer that dies in the middle of a request. The input of such a program must not harm other
-clients.
+A highly available cluster keeps serving, and loses no data (ref:articles#continuity). Any program can connect to a port that it can reach:
+a browser, a port scanner, a client of another version, or a peer that dies in the middle of a request. The input of such a program must not
+harm other clients.
 
 Requests arrive in *frames*, the units of the protocol. If the input is not a frame, the server closes the connection, because the following
 bytes have no meaning. If a frame contains an invalid request, the server only answers with an error, because the sender may have other
@@ -15,8 +15,8 @@ source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ 
 **Not promised**:
 
 - The clauses of this page do not restrict a peer that reaches a port and speaks the protocol correctly. They involve no user accounts.
-- A server may not withstand a flood of connections. The server keeps the configured number of connections open, and closes the others at
-  once.
+- A server may not withstand a flood of connections. The server keeps at most `connectionsMax` connections open. At that limit, it closes
+  either the new connection, or an older connection that has sent no request or has not authenticated.
 - A server may close a connection with an unfinished frame sooner than it closes an idle connection.
 """
 
@@ -127,9 +127,10 @@ def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, fl
 
 @clause(
     "P-STR-1",
-    "If a server receives input that is not a frame of its protocol, it closes that connection within a second, and sends no answer on "
-    "it. Exception: a server need not close the connection within a second if it stops, is paused or changes its role during the second "
-    "after the bad input.",
+    "If a server receives input that is not a frame (a well-formed unit of its protocol), it closes that connection within a second, and "
+    "sends no answer on it. Exception: a server need not close the connection within a second if it stops, is paused or changes its role "
+    "during the second after the bad input. Exception: a server may still answer the valid requests that came before the bad input on the "
+    "same connection.",
     source=f"{DECODER}; ref:ha#H6",
     mutants=("junk_is_skipped",),
     faults=("rogue-peer",),
@@ -141,10 +142,12 @@ def no_frame_ends_it(history: History) -> Witnesses:
 
 @clause(
     "P-STR-2",
-    "A server closes a connection after it has waited at most 60 s for the rest of an unfinished frame, or 120 s for a silent peer. On "
-    "the replication port, both limits are 20 s. The server checks its connections at intervals, so it may close the connection up to 8 s "
-    "after the limit of 60 s, 16 s after the limit of 120 s, and 1 s after the limit of 20 s. Exception: the time limits for closing a "
-    "connection do not apply if the server stops, is paused or changes its role while it waits for the peer.",
+    "A server closes a connection after it has waited at most 60 s for the rest of an unfinished frame (a unit of the protocol, such as "
+    "one request), or 120 s for a silent peer (the default of serverChannelMaxIdleTimeSeconds). On the replication port, both limits are "
+    "20 s (the default of haHousekeepingInterval). The server checks its connections at intervals, so it may close the connection up to 8 "
+    "s after the limit of 60 s, 16 s after the limit of 120 s, and 1 s after the limit of 20 s. Exception: the time limits for closing a "
+    "connection do not apply if the server stops, is paused or changes its role while it waits for the peer. Exception: the time limits "
+    "do not run while the server itself makes the connection wait, for example for the memory to read a large frame.",
     source=IDLE,
     kind="eventually",
     mutants=("half_a_frame_is_kept",),
@@ -160,7 +163,10 @@ def patience_ends(history: History) -> Witnesses:
     "P-STR-3",
     "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the "
     "promise does not apply if the server stops, is paused or changes its role during the second after the bad request. Exception: while "
-    "the server's disk is full or failing, and for 15 s after that, the server may close the connection.",
+    "the server's disk is full or failing, and for 15 s after that, the server may close the connection. Exception: a one-way request "
+    "gets no answer. Exception: a server delays its refusals if the client's address keeps sending wrong passwords (P-ACC-8). Exception: "
+    "a broker sends no answer when it refuses to take a failed message back from Apache's Go consumer, because that consumer would treat "
+    "any answer as a success and drop the message.",
     source=REQUESTS,
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),
@@ -190,9 +196,10 @@ def errors_are_told(history: History) -> Witnesses:
 
 @clause(
     "P-STR-4",
-    "No input makes a server exit, and the server goes on accepting and answering normal clients within a second. Exception: the promise "
-    "does not apply if the server is down or paused, if its network is clogged, or if it changes its role during the client's request. "
-    "Exception: while the server's disk is full or failing, and for 15 s after that, the server may exit.",
+    "No input on a server's port makes the server exit, and the server goes on accepting and answering normal clients within a second. "
+    "Exception: the promise does not apply if the server is down or paused, if its network is clogged, or if it changes its role during "
+    "the client's request. Exception: while the server's disk is full or failing, and for 15 s after that, the server may exit. "
+    "Exception: the promise of an answer within a second does not apply during a flood of connections.",
     source=GOES_ON,
     mutants=("half_a_frame_holds_up_the_others", "junk_ends_the_server"),
     faults=("rogue-peer",),

@@ -8,14 +8,14 @@ and P-EL-8 check the controller together with real brokers.
 Among the logs of several brokers, the *best log* is the log with the newest epoch and, among the logs of that epoch, the highest end
 offset. Each clause says which brokers it compares. P-CTL-4 is about brokers that report only their epoch and their log's end, as Apache's
 brokers do. trmq's brokers also report the start of their log, and whether their machine has rebooted. P-CTL-7 says how the controller uses
-these two facts.
+these two facts. A broker whose machine has rebooted may have lost records that it had not flushed.
 
 **Not promised**:
 
 - The broker with the longest log of its broker group may lose an election. The controller knows only each broker's last heartbeat, which
   may be old.
 - A broker outside the SyncStateSet may win an election in these cases: under `enableElectUncleanMaster=true`, in the broker group's first
-  election, or after an operator has removed all members of the set.
+  election, or after an operator has removed all members of the set with `trmq ha forget`.
 """
 
 from __future__ import annotations
@@ -171,8 +171,12 @@ def elections(history: History) -> Iterator[tuple[GroupDecided, int, GroupDecide
 
 @clause(
     "P-CTL-1",
-    "A broker id from the controller belongs to one broker until an operator removes the id. If that broker asks for its id again, it "
-    "gets the same id. The controller never offers, as a new id, an id that a broker has had.",
+    "A broker id from the controller belongs to one broker until an operator removes the id with `trmq ha forget`. If that broker asks "
+    "for its id again, it gets the same id. The controller never offers, as a new id, an id that a broker of the same broker group has "
+    "had. Exception: a trmq broker that starts with an empty data directory can get the id of the dead trmq broker that had the same "
+    "address. Exception: if a broker group has 32 ids, the controller makes room for a new id. It removes the ids of dead brokers outside "
+    "the SyncStateSet whose address has a newer id. Exception: the ids begin at 1 again after an operator has removed the whole broker "
+    "group from the controller with `mqadmin cleanBrokerMetadata`.",
     source="ref:ha-semantics#P-CTL-3",
     modes=CONTROLLER,
     mutants=("any_check_code_gets_an_id", "a_removed_id_is_offered_again"),
@@ -187,8 +191,9 @@ def ids_are_unique(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-2",
-    "The controller accepts a request to change the SyncStateSet only from the current master. The request must also contain the current "
-    "master epoch and the current epoch of the SyncStateSet.",
+    "The controller accepts a request to change the SyncStateSet (the master and the slaves that are in sync with it) only from the "
+    "current master. The request must also contain the current master epoch (a number that grows with each election) and the current "
+    "epoch of the SyncStateSet (a number that grows with each change of the set).",
     source="ref:ha-semantics#P-CTL-2",
     modes=CONTROLLER,
     mutants=("any_broker_changes_the_set", "a_former_epoch_changes_the_set", "a_stale_proposal_is_accepted"),
@@ -202,8 +207,11 @@ def stale_proposals_are_refused(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-3",
-    "Each master epoch has one master, and each epoch of the SyncStateSet has one set of members. Neither of the two epoch numbers ever "
-    "decreases. A new master's epoch is higher than every epoch that a live broker has reported to the controller.",
+    "Each master epoch (the period that one election begins) has one master, and each epoch of the SyncStateSet (one version of the list "
+    "of brokers in sync) has one set of members. Neither of the two epoch numbers ever decreases. A new master's epoch is higher than "
+    "every epoch that a live broker has reported to the controller. Exception: the controller ignores a reported epoch of 2^30 or more. "
+    "Exception: the controller forgets both epoch numbers when an operator has removed the whole broker group from the controller with "
+    "`mqadmin cleanBrokerMetadata`.",
     source="ref:ha-semantics#P-CTL-1, #P-SSS-1",
     modes=CONTROLLER,
     mutants=("a_change_keeps_the_epoch_of_the_set", "reported_epochs_are_ignored"),
@@ -221,9 +229,11 @@ def one_state_per_epoch(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-4",
-    "The controller elects a live member of the SyncStateSet as the new master. No other live member has reported a newer epoch than the "
-    "winner, or a longer log in the same epoch, unless an operator has chosen the winner. Exception: the promise does not apply to an "
-    "election while the SyncStateSet is empty.",
+    "The controller elects a live member of the SyncStateSet (the master and the slaves that are in sync with it) as the new master. No "
+    "other live member has reported a newer epoch than the winner, or a longer log in the same epoch, unless an operator has chosen the "
+    "winner with `trmq ha elect`. Exception: the promise does not apply to an election while the SyncStateSet is empty. Exception: with "
+    "enableElectUncleanMaster, a broker outside the SyncStateSet may win (P-CTL-11). Exception: trmq's brokers also report the start of "
+    "their log, and whether their machine has rebooted. Among these brokers, the controller chooses by the rules of P-CTL-7 instead.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     upstream="offsets that differ by 2 GiB or more are compared wrongly (ref:ha#H22)",
     modes=CONTROLLER,
@@ -237,10 +247,11 @@ def the_best_member_wins(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-5",
-    f"If a member of the SyncStateSet is alive, the broker group has a live master within {SETTLES_S:g} s after the last change in the "
-    "group. By then the controller has also replaced a master that asks for a successor (for example because its disk is full), if there "
-    "is a suitable successor. A suitable successor is a member that has the best log (the newest epoch, then the highest offset) of all "
-    "live members, the master included. A suitable successor also offers to become the master, and has not rebooted.",
+    "If a member of the SyncStateSet (the master and the slaves that are in sync with it) is alive and sends heartbeats to the "
+    f"controller, the broker group has a live master within {SETTLES_S:g} s after the last change in the group. By then the controller has "
+    "also replaced a master that asks for a successor (for example because its disk is full), if there is a suitable successor. A "
+    "suitable successor is a member that has the best log (the newest epoch, then the highest offset) of all live members, the master "
+    "included. A suitable successor also offers to become the master, and its machine has not rebooted.",
     source="ref:ha-semantics#P-CTL-5",
     kind="eventually",
     upstream="a master with a full disk stays the master",
@@ -259,11 +270,13 @@ def a_live_member_leads(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-6",
-    "Unless an operator asks for it, the controller replaces a live master in only two cases. In the first case, the master asks for a "
-    "successor (for example because its disk is full), and the successor has the best log (the newest epoch, then the highest offset) of "
-    "all live members of the SyncStateSet, the master included. In the second case, the successor has every committed record, and also "
-    "older records than the master has. In both cases, the successor must be a member of the SyncStateSet that offers to become the "
-    "master and has not rebooted.",
+    "Unless an operator chooses another master (with `trmq ha elect` or `trmq ha transfer`), the controller replaces a live master in "
+    "only two cases. In the first case, the master asks for a successor (for example because its disk is full), and the successor has the "
+    "best log (the newest epoch, then the highest offset) of all live members of the SyncStateSet, the master included. In the second "
+    "case, the successor has every committed record, and also older records than the master has. In both cases, the successor must be a "
+    "member of the SyncStateSet that offers to become the master, and whose machine has not rebooted. Exception: a master can itself name "
+    "a successor, as an operator can. It does so to transfer leadership, for example when it is unhealthy, or for leader balancing. "
+    "Exception: the controller holds a new election if the master registers again after a restart of its process.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     modes=CONTROLLER,
     mutants=("any_member_relieves_a_full_master",),
@@ -287,11 +300,13 @@ def a_live_master_stays(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-7",
-    "If the master of a group of trmq brokers dies, the controller elects a live member of the SyncStateSet. The candidates are the live "
-    "members that have not rebooted, or all live members if all of them have rebooted. Unless an operator has chosen the winner, the "
-    "winner is the candidate that has the newest epoch, and then the highest offset, of all candidates. Among equal candidates, the one "
-    "whose log starts earliest wins, because it has older records. If all candidates have every committed record, the controller compares "
-    "the start of the logs first instead of last.",
+    "If the master of a group of trmq brokers dies, the controller elects a live member of the SyncStateSet (the master and the slaves "
+    "that are in sync with it). The candidates are the live members whose machines have not rebooted, or all live members if all their "
+    "machines have rebooted. Unless an operator has chosen the winner with `trmq ha elect`, the winner is the candidate that has the "
+    "newest epoch, and then the highest offset, of all candidates. Among equal candidates, the one whose log starts earliest wins, "
+    "because it has older records. If all candidates have every committed record, the controller compares the start of the logs first, "
+    "and only then the epoch and the offset. Exception: with enableElectUncleanMaster, a broker outside the SyncStateSet may win "
+    "(P-CTL-11). Exception: if the SyncStateSet is empty, an operator can choose any live broker.",
     source="ref:ha-semantics#P-CTL-6",
     upstream="its controller knows neither of reboots nor of the start of a log",
     modes=CONTROLLER,
@@ -319,11 +334,12 @@ def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) ->
 
 @clause(
     "P-CTL-8",
-    "If a broker group has no live master, and no operator chooses the winner, the controller delays the election for members of the "
-    "SyncStateSet that may have a better log than the broker that would win now. After its own start, the controller waits up to one "
-    "heartbeat timeout to hear from each member except the former master. If the winner would be a broker that has rebooted, and the set "
-    f"has other members, the controller waits up to {COMPARE_S:g} s for each member to report that it knows of no master. These "
-    f"{COMPARE_S:g} s begin when the first of the live members has connected to the controller.",
+    "If a broker group has no live master, and no operator chooses the winner with `trmq ha elect`, the controller delays the election "
+    "for members of the SyncStateSet that may have a better log (a newer epoch, or a higher offset in the same epoch) than the broker "
+    "that would win now. After its own start, the controller waits up to one heartbeat timeout to hear from each member except the former "
+    "master. If the winner would be a broker whose machine has rebooted, and the SyncStateSet has other members, the controller waits up "
+    f"to {COMPARE_S:g} s for each member to report that it knows of no master. These {COMPARE_S:g} s begin when the first of the live "
+    "members has connected to the controller.",
     source="ref:ha#H24, #H28",
     upstream="its controller does not wait after a reboot",
     modes=CONTROLLER,
@@ -353,10 +369,11 @@ def elections_wait_for_better_logs(history: History) -> Witnesses:
 @clause(
     "P-CTL-9",
     "A broker group's first master is the broker that asks the controller for the election, unless another broker has reported a better "
-    "log (a newer epoch, or a higher offset in the same epoch). If there is a better log, a trmq broker with the best of all logs that "
-    "count wins, provided that the asking broker has records too. If the group has run before, nobody wins until the brokers of all its "
-    "data directories have reported. The log of an Apache broker counts only in a group that has run before, or when that broker itself "
-    "asks.",
+    "log (a newer epoch, or a higher offset in the same epoch). If there is a better log, the broker with the best of all logs that count "
+    "wins, provided that it is a trmq broker and that the asking broker has records too. Otherwise this request elects nobody. If the "
+    "group has run before this controller knew it, nobody wins until the brokers of all its data directories have reported their logs. "
+    "The log of an Apache broker counts only in a group that has run before, or when that broker itself asks. Exception: an operator can "
+    "choose any broker as the first master with `trmq ha elect`, without waiting for the other brokers.",
     source="ref:ha#5.4",
     upstream="the first broker that asks wins",
     modes=CONTROLLER,
@@ -380,9 +397,11 @@ def the_first_master_has_the_best_log(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-10",
-    "A slave with a new data directory enters the SyncStateSet only when its own heartbeat shows that it has a record, or when its master "
-    "has no record. A broker at a new address can get the id of a dead member of the SyncStateSet only while the broker group has no "
-    "master. That broker must also have the log up to the offset that the dead member reported as committed, or must have rebooted.",
+    "A slave with a new data directory enters the SyncStateSet (the master and the slaves that are in sync with it) only when its own "
+    "heartbeat shows that it has a record, or when its master has no record. A broker that registers from a new address with the id of a "
+    "dead member of the SyncStateSet gets that id only while the broker group has no master. That broker must also have the log up to the "
+    "offset that the dead member reported as committed, or its machine must have rebooted. Exception: Apache's broker reports neither its "
+    "data directory nor, when it registers, the end of its log. So the controller does not apply these rules to Apache's broker.",
     source="ref:ha#5.2, #H21",
     upstream="its controller knows nothing about data directories",
     modes=CONTROLLER,
@@ -397,10 +416,12 @@ def doubtful_stores_stay_outside(history: History) -> Witnesses:
 
 @clause(
     "P-CTL-11",
-    "A broker outside the SyncStateSet wins an election only if enableElectUncleanMaster is on, and either no member of the set is alive "
-    "or an operator chooses that broker. Among brokers with equal logs, the broker with the lowest brokerElectionPriority wins. If the "
-    "winner is a trmq broker and a member of the SyncStateSet, the set stays as it is. Any other winner begins as the only member of the "
-    "set.",
+    "A broker outside the SyncStateSet (the master and the slaves that are in sync with it) wins an election only if "
+    "enableElectUncleanMaster is on, and either no member of the set is alive or an operator chooses that broker with `trmq ha elect`. "
+    "Among brokers with equal logs, the broker with the lowest brokerElectionPriority wins. If the winner is a trmq broker and a member "
+    "of the SyncStateSet, the set stays as it is. Any other winner begins as the only member of the set. Exception: a broker outside the "
+    "SyncStateSet can also win the broker group's first election (P-CTL-9). Exception: after an operator has removed all members of the "
+    "SyncStateSet with `trmq ha forget`, the operator can choose any live broker.",
     source="ref:ha#5.4",
     upstream="each winner begins as the only member of the SyncStateSet",
     modes=CONTROLLER,

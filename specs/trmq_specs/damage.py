@@ -1,12 +1,12 @@
 """# Damage: files that silently change, shrink or vanish
 
-A damaged disk is one of the faults of a broker, and a synchronous copy should remove that risk (ref:articles#reliability). A damaged disk
-may report no error: a bit flips, a sector reads as zeros, or a file is shorter or missing. That may happen to any file in a data directory,
-while the broker runs or while it is stopped.
+A damaged disk is one of the faults of a broker, and synchronous replication to a slave should keep that fault from destroying messages
+(ref:articles#reliability). A damaged disk may report no error: a bit flips, a sector reads as zeros, or a file is shorter or missing. That
+may happen to any file in a data directory, while the broker runs or while it is stopped.
 
-The broker checks the data that it reads. Its *scrubber*, a background check, reads the remaining data. The broker rebuilds the files that
-it can derive from other files, and copies the other damaged data from another broker of its broker group. Until this repair is complete,
-the damage counts as a fault.
+A broker checks the data that it reads from its disk. Its *scrubber*, a background check, reads the remaining data. The broker rebuilds the
+files that it can derive from other files, and copies the other damaged data from another broker of its broker group. Until this repair is
+complete, the damage counts as a fault.
 
 A broker group *survives* damage to any files of one broker, if another broker has each damaged record. At the same time, the group may have
 any faults that destroy no data: clean stops, killed or paused processes, and network cuts.
@@ -14,7 +14,8 @@ any faults that destroy no data: clean stops, killed or paused processes, and ne
 **Not promised**:
 
 - A damaged record may be lost if no other broker has it. That can happen at a broker without slaves, under ASYNC_MASTER, or at the end of a
-  manually chosen master's log that no slave has copied yet. The record's queue is blocked until an operator runs `trmq ha give-up`.
+  manually chosen master's log that no slave has copied yet. Consumers of the record's queue stop before that record, until an operator
+  discards it with `trmq ha give-up`.
 - A broker may fail to notice damage in a record's header or properties if the record has no checksum for them. Apache's broker writes no
   such checksums, and a power cut may destroy the newest checksums.
 - A query by message key may fail to notice damage in a part of the key index that has no checksum, as after an upgrade or a restore.
@@ -130,9 +131,12 @@ def with_damage(history: History, *judged: type[FeatureEvent]) -> Iterator[tuple
 
 @clause(
     "P-DMG-1",
-    "Whichever files of a broker are damaged, a consumer gets each message exactly as it was sent, or does not get it at all. Exception: "
-    "a consumer may get a message with an altered header or altered properties if the broker has also lost the checksum of the message's "
-    "record, through damage to the checksum file or through a power cut.",
+    "Whichever files of a broker are damaged, a consumer gets each message exactly as it was sent, or does not get it at all. The broker "
+    "may add properties of its own. Exception: a consumer may get a message with an altered header or altered properties if the broker "
+    "has also lost the checksum of the message's record, through damage to the checksum file or through a power cut. Exception: the "
+    "header and the properties of a record that Apache's broker has stored have no checksum, until trmq's scrubber (the background check "
+    "of the files) writes one. Damage to them before that time may stay unnoticed. Exception: about one in two million damaged headers "
+    "still matches its checksum.",
     source="ref:store#S20",
     upstream="a pull checks nothing, and Java's client does not compare the CRC",
     modes=(*MODES, *ELECTED),
@@ -149,11 +153,11 @@ def nothing_is_altered(history: History) -> Witnesses:
 
 @clause(
     "P-DMG-2",
-    "After files were damaged, each broker of the broker group still delivers each acknowledged message, and finds it by its message key. "
-    "No deleted or purged message returns, and no consumer offset moves forward. Topics, consumer groups, users, permissions and settings "
-    "stay as they were. This requires damage that the broker group survives: only one broker is damaged, another broker has each damaged "
-    "record, and no other fault destroys data. Exception: a query by message key may miss a message if the damaged part of the key index "
-    "has no checksum, as after an upgrade or a restore.",
+    "After files in a broker's data directory were damaged, each broker of the broker group still delivers each acknowledged message, and "
+    "finds it by its message key. No deleted or purged message returns, and no consumer offset moves forward. Topics, consumer groups, "
+    "users, permissions and settings stay as they were. This requires damage that the broker group survives: only one broker is damaged, "
+    "another broker has each damaged record, and no other fault destroys data. Exception: a query by message key may miss a message if "
+    "the damaged part of the key index has no checksum, as after an upgrade or a restore.",
     source="ref:articles#reliability",
     upstream="no metadata file has a checksum, and a damaged consume queue hides its messages",
     modes=GROUPS,
@@ -181,7 +185,9 @@ def nothing_changes(history: History) -> Witnesses:
     "A broker group repairs damaged files without an operator. After the last other fault has ended, the repair takes at most two passes "
     f"of the scrubber (the background check of the files) plus {MENDS_S:g} s. After that time, no broker reports damage, all slaves follow "
     "one master, and the logs of all brokers are equal. This requires damage that the broker group survives: only one broker is damaged, "
-    "another broker has each damaged record, and no other fault destroys data.",
+    "another broker has each damaged record, and no other fault destroys data. This requires also that the scrubber is on "
+    "(scrubBytesPerSecond is not 0), and that the broker with the undamaged records is neither Apache's broker nor a broker of an earlier "
+    "trmq release that cannot send them.",
     source="ref:articles#reliability",
     upstream="no broker repairs its files from a replica",
     kind="eventually",

@@ -4,10 +4,10 @@ A fault from which a broker can recover loses no message or a few (ref:articles#
 slave (ref:articles#consuming). Consumers work in clustering or broadcasting mode (ref:articles#components).
 
 A consumer group has one offset for each queue, and has finished all messages below that offset. A consumer commits the offset of its first
-unfinished message, never a higher offset. The broker stores the last commit in memory at once, and on disk within 5 s. (A group's first
-commit for a queue reaches the disk almost at once.) The broker never writes an offset to disk before the messages below that offset. When a
-queue is assigned to a consumer, the consumer starts at the offset that the broker has stored. After any crash, the messages from that
-offset on are delivered again, so each message is handled at least once.
+unfinished message, never a higher offset. The broker stores the last commit in memory at once, and on disk every 5 s (the default of
+`flushConsumerOffsetInterval`). (A group's first commit for a queue reaches the disk almost at once.) The broker never writes an offset to
+disk before the messages below that offset. When a queue is assigned to a consumer, the consumer starts at the offset that the broker has
+stored. After any crash, the messages from that offset on are delivered again, so each message is handled at least once.
 
 An offset is valid only in the commit log that assigned it. After a failover, or after a master has lost the end of its log, the master's
 log can differ from the log that the consumers have read. If a consumer has read beyond the point where the two logs diverge, the master
@@ -22,11 +22,11 @@ of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-se
 
 - trmq does not promise exactly-once delivery: a message may arrive more than once (see the page `duplicates`).
 - A committed offset may be lost if the broker crashes immediately after the commit. If a consumer stores its own offsets (as broadcasting
-  consumers and readers do), a crash of that consumer immediately after the commit may lose the offset too.
+  consumers and users of `mq.reader` do), a crash of that consumer immediately after the commit may lose the offset too.
 - A commit of an offset may have no effect if the consumer dies before the broker has read the commit.
 - If the disk is slow, a committed offset may take longer than 5 s to reach the disk. Saving a commit takes several fsyncs.
 - After a broker has lost messages, it may fail to move one of Apache's consumers back to an earlier offset, if that consumer stores its own
-  offset and returns more than fileReservedTime after the loss.
+  offset and connects again more than `fileReservedTime` (the retention time) after the loss.
 - trmq promises nothing about the delivery of a message that a filter excluded, or that expired before it was read.
 - Consumer offsets may be lost when a disk is lost. A broker may also fail to save offsets that changed while it could write no file.
 """
@@ -399,7 +399,10 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
     "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a "
     "commit from a consumer that has died, it is not specified which offset the master returns, until the next commit. Exception: after "
     "the master has crashed or was promoted, a commit may come from a consumer that this master has not yet served from the queue. It is "
-    "then not specified which offset the master returns, until the next commit.",
+    "then not specified which offset the master returns, until the next commit. Exception: after an operator has run `trmq group reset`, "
+    "the master returns the new offset. It ignores commits for that queue until a consumer pulls from the new offset. Exception: the "
+    "master lowers a committed offset that may belong to lost messages or to a deleted topic (P-OFF-7). Exception: the master has no "
+    "offset to return after the offsets were deleted with their topic or consumer group, or have expired (idleGroupExpirySec).",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -420,7 +423,10 @@ def the_last_commit_counts(history: History) -> Witnesses:
     "P-OFF-2",
     "A consumer group never commits an offset beyond a message that it has neither finished nor returned for a retry to a broker that "
     "accepted it. Exception: after a broker has moved a consumer back to an earlier offset, the consumer may still commit its former "
-    "offset until 1 s after it pulls from the new offset.",
+    "offset until 1 s after it pulls from the new offset. Exception: a consumer group may commit beyond a message that its filter "
+    "excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group may commit beyond the messages that "
+    "it skips when it starts as a new group, or when a seek or `trmq group reset` moves it forward. Exception: a broadcasting consumer "
+    "gets no retries and makes no dead letters, so it skips a message that it fails to process.",
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
@@ -437,10 +443,12 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-3",
-    "All committed offsets survive a clean stop of the master. After a crash or a power loss, the master still has the commits (P-OFF-1) "
-    "that were made 5 s or more before it, if the master restarts with its disk. Exception: if the master stops in any way while its disk "
-    "is slow or refuses writes, or crashes within 15 s after that, the stop counts as a crash at the beginning of the disk's fault. "
-    "Exception: a crash while the master's process is paused counts as a crash at the beginning of the pause.",
+    "All committed consumer offsets survive a clean stop of the master. After a crash or a power loss, the master still has the commits "
+    "(P-OFF-1) that were made 5 s or more before that fault, if the master restarts with its disk. The 5 s are the default of "
+    "flushConsumerOffsetInterval. Exception: if the master stops in any way while its disk is slow or refuses writes, or crashes within "
+    "15 s after that, the stop counts as a crash at the beginning of the disk's fault. Exception: a crash while the master's process is "
+    "paused counts as a crash at the beginning of the pause. Exception: writing the offsets to disk may take 0.5 s, so a crash may also "
+    "destroy a commit that was made up to 5.5 s before it.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )
@@ -456,7 +464,8 @@ def offsets_survive(history: History) -> Witnesses:
     "P-OFF-4",
     "If a consumer pulls at an offset outside the range of a queue, the master answers at once, and tells the consumer where to continue. "
     "If the offset is below the queue's range, the answer contains the queue's first offset. If the offset is beyond the queue's end, the "
-    "answer contains an offset within the queue.",
+    "answer contains an offset within the queue. Exception: if the master has already stored the messages up to the offset, but does not "
+    "yet let consumers read them, the pull waits as at the end of the queue.",
     source="org.apache.rocketmq.broker.processor.PullMessageProcessor; OFFSET_OVERFLOW_BADLY",
     mutants=("beyond_the_end_waits",),
 )
@@ -470,9 +479,9 @@ def no_silent_wait(history: History) -> Witnesses:
 @clause(
     "P-OFF-5",
     "After a broker's start, no consumer group's offset is beyond the end of its queue, so no group skips a message that is stored later. "
-    "The broker lowers an offset only to the end of the queue, or to 0 if the queue began after the offset was saved. Exception: a "
-    "consumer group's offset may be beyond the end of its queue if exactly this offset was committed by a slave, or by a consumer that "
-    "kept running while a machine of the queue's broker group failed.",
+    "The broker lowers an offset only to the end of the queue, or to 0 if the queue got its first message after the offset was saved. "
+    "Exception: a consumer group's offset may be beyond the end of its queue if exactly this offset was committed by a slave, or by a "
+    "consumer that kept running while a machine of the queue's broker group failed.",
     source=f"{RECOVERED}; ref:design#D13",
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
@@ -502,9 +511,10 @@ def nobody_starts_behind_the_end(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-6",
-    "trmq's consumer commits the offset of its first unfinished message, or the offset of its next pull if all its messages are finished. "
-    "So the next consumer of the queue repeats as few messages as possible. During a seek, the consumer commits the offset to which it "
-    "seeks.",
+    "For each queue, trmq's consumer commits the offset of its first unfinished message, or the offset of its next pull if all its "
+    "messages are finished. A message is finished when the application has acknowledged it, or when a broker has accepted it for a retry "
+    "or as a dead letter. So the next consumer of the queue repeats as few messages as possible. During a seek, the consumer commits the "
+    "offset to which it seeks.",
     source=PROCESS_QUEUE,
     mutants=("a_commit_undoes_a_seek",),
     visible="client",
@@ -516,9 +526,14 @@ def the_first_unfinished_is_committed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-7",
-    "After messages were lost or deleted, a consumer continues from the last offset that provably belongs to the broker's current log, or "
-    "from an offset that its application has chosen. The broker moves the consumer back exactly that far, neither less nor more. Only a "
-    "master moves a consumer, never a slave. If a heartbeat of the consumer is on its way, the master waits for that heartbeat first.",
+    "After a broker has lost messages, or after a topic was deleted and created again, a consumer continues from the last offset that "
+    "provably belongs to the broker's current log, or from an offset that its application has chosen. The broker moves the consumer back "
+    "exactly that far, neither less nor more. Only a master moves a consumer, never a slave. If the consumer pulls before it has "
+    "identified itself with a heartbeat, and that heartbeat is on its way, the master waits for the heartbeat before it moves the "
+    "consumer. Exception: a consumer that is moved drops the messages that it has pulled but not finished. So the master may move it "
+    "further back, to its first unfinished message. Exception: Apache's broadcasting consumers do not tell the master which messages they "
+    "have finished. So the master may move such a consumer back by 2,100 offsets or more, and to the start of the queue if the consumer "
+    "has a filter.",
     source=f"{RECOVERED}; ref:ha-semantics#C8",
     mutants=("a_served_connection_proves_any_offset",),
     upstream="a broker accepts any offset within the queue",
@@ -533,8 +548,8 @@ def moved_as_far_as_needed(history: History) -> Witnesses:
     "P-OFF-8",
     "When a slave copies its master's consumer offsets, it keeps an offset that a consumer committed at the slave, if the master has a "
     "lower offset or none. The slave also sends that offset to the master. But if the master's offset has changed since the slave's last "
-    "copy on the same connection, the master's offset wins, so that no reset of the offset is undone. The slave saves the resulting "
-    "offset to disk.",
+    "copy on the same connection, the master's offset wins, so that the slave does not undo an operator's `trmq group reset` or an "
+    "application's seek. The slave saves the resulting offset to disk.",
     source=f"{OFFSETS}; ref:client#4.2",
     mutants=("a_slaves_commit_undoes_a_reset",),
     upstream="a slave overwrites its offsets with the master's",
@@ -549,11 +564,16 @@ def a_copy_keeps_newer_commits(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-1",
-    "Each consumer group that has a running consumer handles every acknowledged message that is still stored, or the message becomes a "
-    "dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due, or at the last start or stop of a "
-    "server or a consumer, whichever is later. If a consumer went silent without closing its connection, the group has 130 s more. "
-    "Exception: a message may stay unhandled if a consumer returned it for a retry, and faults destroyed every copy that the broker "
-    "promised for the message's last retry (P-LOSS-1).",
+    "Each consumer group that has a running consumer handles every message whose send got SEND_OK and that is still stored, or the "
+    "message becomes a dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due (after its send, or "
+    "after the delay of its retry), or at the last start or stop of a server or a consumer, whichever is later. If a consumer went silent "
+    "without closing its connection, the group has 130 s more. Exception: a message may stay unhandled if a consumer returned it for a "
+    "retry, and faults destroyed every copy that the broker promised for the message's last retry (P-LOSS-1). Exception: a consumer group "
+    "need not get a message that its filter excludes, or that retention, compaction or an operator has deleted. Exception: a consumer "
+    "group need not get the messages before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has "
+    "moved it. Exception: a broadcasting consumer gets no retries and makes no dead letters, so it skips a message that it fails to "
+    "process. Exception: the time limit does not apply to a consumer group that is paused or has a rate limit, or whose handlers cannot "
+    "keep up.",
     source=f"{RECOVERED}; ref:ha-semantics#P-ALO-1",
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),
@@ -593,8 +613,10 @@ def everything_is_handled(history: History) -> Witnesses:
 @clause(
     "P-ALO-2",
     "A consumer group gets every message of a queue, beginning with the first message. No message is skipped when the queue is assigned "
-    "to another consumer of the group. If a broker tells the group to continue at another offset (P-OFF-4), the group continues from that "
-    "offset.",
+    "to another consumer of the group. If a broker tells the group to continue at another offset, for example because the group's offset "
+    "is outside the queue (P-OFF-4), the group continues from that offset. Exception: a consumer group need not get a message that its "
+    "filter excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages "
+    "before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it.",
     source=f"{PROCESS_QUEUE}; ref:ha-semantics#P-ALO-2",
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
@@ -619,10 +641,12 @@ def none_is_left_out(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-5",
-    "trmq's consumer gives the application the earliest waiting message of a queue, even if that message was delivered before and was put "
-    "back. The consumer withholds a queue's messages only while the queue is paused, during a seek, or while it gives up the queue. An "
-    "orderly consumer also withholds them while a handler is processing a message of that queue, and as soon as either of its two clocks "
-    "says that the queue's lock has expired.",
+    "trmq's consumer gives the application the earliest waiting message of a queue, even if that message was delivered before and the "
+    "consumer has put it back among the waiting messages. The consumer withholds a queue's messages only while the queue is paused, "
+    "during a seek, or while it gives up the queue. An orderly consumer also withholds them while a handler is processing a message of "
+    "that queue, and as soon as either of its two clocks (the monotonic clock and the wall clock) says that its lock of the queue at the "
+    "broker has expired. An orderly consumer's queue counts as paused while a failed message waits for its retry. Exception: the consumer "
+    "also withholds a queue's messages while it waits for one of the application's callbacks for that queue.",
     source=PROCESS_QUEUE,
     mutants=("a_message_is_put_back_at_the_end",),
     visible="client",
@@ -633,9 +657,10 @@ def the_earliest_comes_next(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-6",
-    "trmq's consumer stops pulling from a queue exactly while the queue's unfinished messages are at one of three limits. Their number "
-    "has reached its limit, or their bytes have reached their limit, or their span exceeds its limit. The span is the distance from the "
-    "first unfinished offset to the offset of the next pull. This clause applies while the consumer is within its overall memory budget.",
+    "trmq's consumer stops pulling from a queue exactly while the queue's unfinished messages (pulled, but not yet acknowledged or "
+    "returned for a retry) are at one of three limits. Their number has reached its limit, or their bytes have reached their limit, or "
+    "their span exceeds its limit. The span is the distance from the first unfinished offset to the offset of the next pull. An orderly "
+    "consumer has no limit for the span. This requires that the consumer is within its memory budget for all queues together.",
     source=PROCESS_QUEUE,
     mutants=("a_cache_counts_no_bytes",),
     visible="client",
@@ -648,8 +673,12 @@ def pulls_pause_at_the_limits(history: History) -> Witnesses:
 
 @clause(
     "P-BRD-1",
-    "A broadcasting consumer that has run for 40 s has received every stored message that is at least 60 s old. Until it restarts, the "
-    "consumer gets no message twice, not even a message that it failed to handle.",
+    "A broadcasting consumer (one that gets all messages itself, instead of sharing them with its group) that has run for 40 s has "
+    "received every stored message that is at least 60 s old. Until it restarts, the consumer gets no message twice, not even a message "
+    "that it failed to handle. Exception: a broadcasting consumer need not get a message that its filter excludes, or that retention, "
+    "compaction or an operator has deleted. Exception: a broadcasting consumer need not get the messages before the offset at which it "
+    "starts for the first time, or to which a seek has moved it. Exception: a broadcasting consumer gets a message again if the message "
+    "is stored twice (P-DUP-1), or if a seek or a broker moves the consumer back (P-OFF-7).",
     source=EACH_FOR_ITSELF,
     kind="eventually",
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),

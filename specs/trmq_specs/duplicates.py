@@ -1,23 +1,26 @@
 """# Duplicates: when a message may arrive twice
 
-If a master's answer is lost, the producer sends the message again to another master, and the message is stored twice. An article about
+If a master's answer is lost, the producer may send the message again to another master. The message is then stored twice. An article about
 RocketMQ asks how to solve this (ref:articles#practice). The first step is to know all causes. A consumer group may handle a message twice
 in these cases:
 
 - The message is stored twice, because the producer retried after a missing or negative answer (P-DUP-1, P-DUP-2, P-DUP-R6).
-- The queue moved to another consumer before the first consumer committed the offset (P-DUP-R1), or the consumer died before the commit
-  (P-DUP-R2).
-- A broker restarted with consumer offsets that are up to 5 s old (P-DUP-R3). Or the consumer switched to a slave, whose offsets are older
-  than the master's (P-SLV-R1).
+- The message's queue moved to another consumer before the first consumer committed the offset (P-DUP-R1), or the consumer died before the
+  commit (P-DUP-R2).
+- A broker restarted with the consumer offsets that it had last saved, which are normally up to 5 s old (P-DUP-R3). Or the consumer switched
+  to a slave, whose offsets are older than the master's (P-SLV-R1).
 - A broker died after it delivered a delayed message or a retry, but before it recorded that delivery (P-DUP-R4). A master that stops
   cleanly while its slaves are connected tells them which of these messages it has delivered.
 - The consumer returned a failed message to the broker for a retry (a *send-back*), and the broker's answer was lost (P-DUP-R5).
 - While an orderly consumer was handling the message, the broker did not answer until the consumer's lock of the queue expired (30 s).
-  Another consumer may have continued the queue, so the first consumer does not commit the message.
+  Another consumer may then get the queue, and handle the message again.
+- The consumer group went back to an earlier offset: the application did a seek, an operator ran `trmq group reset`, or a broker moved the
+  consumer back after a loss of messages (P-OFF-7).
+- The invisible time of a popped message ended before the broker got the consumer's ack (see the page `pop`).
 
-A duplicate with a cause that this page does not list violates the specification. The clauses of this page are also based on the classes
-`RebalancePushImpl` and `ConsumerOffsetManager` in the source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in
-ref:ha-semantics#P-DUP-1, #A.
+A duplicate violates the specification if its cause is neither on this page nor on the page of a feature that the consumer group uses. The
+clauses of this page are also based on the classes `RebalancePushImpl` and `ConsumerOffsetManager` in the source code of Apache RocketMQ
+5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#P-DUP-1, #A.
 
 **Not promised**:
 
@@ -121,7 +124,9 @@ def line_of(event: MessageDelivered | MessageHandled) -> GroupQueue:
     "P-DUP-1",
     "Each attempt to send a message stores the message at most once. The producer makes another attempt only if it has received no "
     "success code (SEND_OK, FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE) for an earlier attempt. So a message can be "
-    "stored twice if the broker stored it, but the broker's answer was lost. For delayed messages, see P-DUP-4.",
+    "stored twice if the broker stored it, but the broker's answer was lost. A delayed message can have further copies, as P-DUP-4 "
+    "describes. Exception: a producer with the option `retry_other_broker_when_not_stored_ok` (off by default) also makes another attempt "
+    "after FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT or SLAVE_NOT_AVAILABLE.",
     source="ref:ha-semantics#P-DUP-1, #P-SEND-1",
     mutants=("retries_after_success",),
     visible="client",
@@ -167,9 +172,10 @@ def in_two_groups(history: History) -> Iterator[object]:
 
 @clause(
     "P-DUP-3",
-    "After a queue was assigned to a consumer, the consumer gets no message below the offset that the broker returned for its group. The "
-    "consumer also gets no message again that it has finished since then. If a broker moves the consumer to another offset, both rules "
-    "begin anew.",
+    "After a queue was assigned to a consumer, the consumer gets no message below its start offset: the consumer group's offset in that "
+    "queue, as the broker returned it. The consumer also gets no message again that it has finished since that assignment. If a broker "
+    "moves the consumer to another offset, both rules begin anew at that offset. Exception: after the application has moved the consumer "
+    "to an earlier offset with a seek, the consumer gets the messages from that offset on again.",
     source=CAUSES,
     mutants=("redelivers_consumed", "starts_from_the_beginning"),
 )
@@ -230,11 +236,12 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
 
 @clause(
     "P-DUP-4",
-    "A consumer group finds at most one copy of a message for each attempt to send it, and for each time that a consumer returns it for a "
-    "retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group, until that broker group "
-    "has run for 70 s without a fault since the message was due. A clean stop counts as a crash if it comes within 70 s after a fault in "
-    "the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine counts as a fault until "
-    "its broker group has a master, and enough brokers for SEND_OK.",
+    "A consumer group finds at most one stored copy of a message for each attempt to send the message, and one for each time that a "
+    "consumer returns it for a retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group, "
+    "until that broker group has run for 70 s without a fault since the message was due. A clean stop counts as a crash if it comes "
+    "within 70 s after a fault in the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed "
+    "machine counts as a fault until its broker group has a master, and enough brokers for SEND_OK. Exception: an operator who resends a "
+    "message, for example a dead letter, stores another copy of it.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
@@ -270,7 +277,8 @@ def copies_are_counted(history: History) -> Witnesses:
     "that the queue was still assigned to the stopping consumer, and that the queue's master was running. This requires also that no "
     "process was paused and no fault of a link, a disk or a clock was active, except in other broker groups and at the consumers of other "
     "consumer groups. Exception: finished messages may be delivered again once a broker of their queue stops, or once another consumer of "
-    "the group leaves without the commit of a clean stop.",
+    "the group leaves without the commit of a clean stop. Exception: finished messages are delivered again if a seek or `trmq group "
+    "reset` moves the consumer group back.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )
@@ -404,7 +412,7 @@ def given_back_twice(history: History) -> Iterator[object]:
 @reachable(
     "P-DUP-R6",
     "If a master's answer to a send is lost, a duplicate is possible even within one broker group. Unless the brokers have a duplicate "
-    "window (P-ONCE-1), the producer's retry becomes a second record in the commit log.",
+    "window (duplicateWindowKeys, P-ONCE-1), the producer's retry can become a second record in the commit log.",
     source=LOST_ANSWER,
     faults=("cut", "link", "kill"),
 )

@@ -2,7 +2,8 @@
 
 The history checker reads a *history* (the list of events of one run) and checks it against ten rules. These rules say what a client may
 conclude from its own sends and reads, however the brokers work inside. Each message has a unique id, so the checker only needs to look ids
-up. It reads a history once, and does not search for a possible order of concurrent operations (a linearization).
+up. It reads a history once, and does not search for a possible order of concurrent operations (a linearization). The table gives each rule
+in short. The clause in the last column has the exact statement, with its exceptions.
 
 | Rule | Statement | Clause |
 | --- | --- | --- |
@@ -17,22 +18,23 @@ up. It reads a history once, and does not search for a possible order of concurr
 | H9 | Only one master answers sends for a broker group. | P-HIS-9 |
 | H10 | The commit logs of a master and its slaves are equal. | P-HA-1 |
 
-Whether a message may be lost depends on the flush and replication mode, and on the faults (ref:articles#reliability). So H1, H2, H5 and H7
-use the rules of the page `loss`: they compare the copies that each SEND_OK promised with the faults that really happened. A test cannot
-override that result. Like SEND_OK, the answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE count as success codes, but
-they do not promise that the message survives. If the answer to a send is lost, the producer's retry can store a second copy
-(ref:articles#sending). H4 allows only this kind of duplicate. The other rules require at-least-once delivery, in order within a queue
-(ref:ha-semantics#P-LOG-3, #P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
+Whether a message may be lost depends on the flush and replication mode, and on the faults (ref:articles#reliability). So the history
+checker's rules H1, H2, H5 and H7 use the rules of the page `loss`: they compare the copies that each SEND_OK promised with the faults that
+really happened. A test cannot override that result. Like SEND_OK, the answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and
+SLAVE_NOT_AVAILABLE count as success codes, but they do not promise that the message survives. If the answer to a send is lost, the
+producer's retry can store a second copy (ref:articles#sending). H4 allows only this kind of duplicate. The other rules require
+at-least-once delivery, in order within a queue (ref:ha-semantics#P-LOG-3, #P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
 
-In these rules, "in order" means in the order of the queue offsets, with one exception. A concurrent (not orderly) consumer that fails to
-process a message sends it back to the broker for a later retry. If no broker accepts this *send-back*, the consumer itself retries only
-that message after 5 s (P-RTY-2). No source says that the later messages of the queue are then delivered again too, or that they wait for
-this retry.
+In the history checker's rules, "in order" means in the order of the queue offsets, with one exception. A concurrent (not orderly) consumer
+that fails to process a message sends it back to the broker for a later retry. If no broker accepts this *send-back*, the consumer itself
+retries only that message after 5 s (P-RTY-2). No source says that the later messages of the queue are then delivered again too, or that
+they wait for this retry.
 
-If the checker finds a message id that was never sent, it reports a *phantom* message, not a duplicate. The checker compares orders position
-by position, so it also finds duplicates that arrive in the wrong order. The checker uses the brokers' events if the history contains them
-(`SendAnswered`, `LogSnapshot`, `FinalRead`). Otherwise it uses the client's events (`SendAttempted`, `AnswerReceived`, `SendFinished`,
-`MessageDelivered`, `QueueRead`) and the faults that the testing client itself caused (`BrokerStarted`, `NodeStopped`, `NodePaused`).
+If the history checker finds a message id that was never sent, it reports a *phantom* message, not a duplicate. The checker compares orders
+position by position, so it also finds duplicates that arrive in the wrong order. The checker uses the brokers' events if the history
+contains them (`SendAnswered`, `LogSnapshot`, `FinalRead`). Otherwise it uses the client's events (`SendAttempted`, `AnswerReceived`,
+`SendFinished`, `MessageDelivered`, `QueueRead`) and the faults that the testing client itself caused (`BrokerStarted`, `NodeStopped`,
+`NodePaused`).
 
 **Not promised**:
 
@@ -42,7 +44,7 @@ by position, so it also finds duplicates that arrive in the wrong order. The che
 - The history checker's rules promise nothing about consumers that use a message filter.
 - After all promised copies of a message were lost, a new message may get the lost message's queue offset. A consumer group that had
   received the lost message may never receive the new one.
-- A record that was corrupted on disk may never be delivered.
+- A message whose record was corrupted on disk may never be delivered.
 """
 
 from __future__ import annotations
@@ -80,9 +82,12 @@ clause(
     "P-HIS-2",
     "A message is in the queue and at the offset that its SEND_OK reported, and no answer to another message reported the same position. "
     "The check of this clause judges that no other message is at the reported position. P-LOSS-1 checks that the message still exists. "
-    "Exception: the answer to another message may report the same position if faults after the first message's SEND_OK may have "
-    "destroyed the master's copy of the first message, or if another broker has become the master. Exception: another message may be at "
-    "a message's position at the end of the run if faults may have destroyed every copy that the message's SEND_OK promised (P-LOSS-1).",
+    "Exception: the answer to another message may report the same position if faults after the first message's SEND_OK may have destroyed "
+    "the master's copy of the first message, or if another broker has become the master. Exception: another message may be at a message's "
+    "position at the end of the run if faults may have destroyed every copy that the message's SEND_OK promised (P-LOSS-1). Exception: a "
+    "delayed, scheduled or transactional message first waits in an internal topic of the broker. Its SEND_OK does not report the offset "
+    "that it later gets in its own topic. Exception: after a topic was deleted and created again, new messages may get the queue offsets "
+    "of the deleted messages.",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))
@@ -97,14 +102,17 @@ clause(
 clause(
     "P-HIS-5",
     "A message that was read at a queue offset stays at that offset, unless later faults may have destroyed the message, or corruption on "
-    "disk has altered its id.",
+    "disk has altered its id. Exception: retention, compaction or an operator may delete a message. Exception: after a topic was deleted "
+    "and created again, new messages may get the queue offsets of the deleted messages.",
     source="ref:ha-semantics#P-LOG-3",
     mutants=("slave_renames",),
 )(rule("H5"))
 clause(
     "P-HIS-6",
-    "The offsets of a queue have no gaps in any broker's commit log, and a consumer group skips no offset. However, consumers may skip "
-    "records in a broker group whose commit log was corrupted on disk.",
+    "The offsets of a queue have no gaps in any broker's commit log, and a consumer group skips no offset. Exception: consumers may skip "
+    "records in a broker group whose commit log was corrupted on disk. Exception: a consumer group need not get a message that its filter "
+    "excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages before the "
+    "offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it.",
     source="ref:ha-semantics#P-LOG-4, #P-ALO-2",
     mutants=("switch_skips",),
 )(rule("H6"))
@@ -112,23 +120,28 @@ clause(
     "P-HIS-7",
     "If message B is sent to a queue after the send of message A to that queue was answered, then B is stored and delivered after A. "
     "Exception: a consumer may retry a message that it has failed to process, out of order. Exception: a queue offset may be used again "
-    "if faults may have destroyed the message at that offset.",
+    "if faults may have destroyed the message at that offset. Exception: a delayed, scheduled or transactional message enters its queue "
+    "only when it is due or committed, so it may come after messages that were sent later.",
     source="ref:ha-semantics#P-ORD-1, #P-ORD-3, #P-RTY-2",
     mutants=("given_in_reverse",),
 )(rule("H7"))
 clause(
     "P-HIS-8",
     "A consumer group eventually receives every stored message, unless the commit log was corrupted, or the group had received another "
-    "message at the same offset, which was then lost. After the group has committed a message, it receives that message again only in "
-    "three cases: there was a rebalance since the commit, the message's broker group had a fault since the commit, or a broker told the "
-    "consumer to continue at an older offset.",
+    "message at the same offset, which was then lost. After the group has committed its offset beyond a message, it receives that message "
+    "again only in three cases: there was a rebalance since the commit, the message's broker group had a fault since the commit, or a "
+    "broker told the consumer to continue at an older offset. Exception: a consumer group need not get a message that its filter "
+    "excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages before the "
+    "offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it. Exception: a consumer group also "
+    "receives a committed message again after the application has moved it back with a seek.",
     source="ref:ha-semantics#P-ALO-1, #P-DUP-1",
     mutants=("switch_skips",),
     kind="eventually",
 )(rule("H8"))
 clause(
     "P-HIS-9",
-    "Only the latest master of a broker group answers sends with SEND_OK, and only while that master is running.",
+    "Only the latest master of a broker group answers sends with SEND_OK, and only while that master is running. Exception: a master that "
+    "transfers leadership may forward a send to the new master, and return the new master's SEND_OK to the producer.",
     source="ref:ha-semantics#P-SLV-3, #P-FENCE-2",
     mutants=("slave_accepts_writes",),
 )(rule("H9"))

@@ -1,11 +1,13 @@
 """# Access control
 
 A broker with `authenticationEnabled` and `authorizationEnabled` serves a request only if a user has signed it, and that user's policies
-allow the request. To change a user, an operator sends the change to the master. The change is *confirmed* when the master has answered it
-with success and without a warning. Until then, a broker may check a request against either the user's old permissions or the new ones.
+allow the request. The settings `authenticationWhitelist` and `authorizationWhitelist` can exempt request codes from these checks. An
+operator changes a user with a command such as `trmq user allow` or `trmq user revoke`. The change is *confirmed* when the broker group's
+master has answered it with success and without a warning. Until then, a broker may check a request against either the user's old
+permissions or the new ones.
 
-With `clusterAuthenticationEnabled`, a name server accepts a request that changes its data only from the user that the brokers sign with,
-and from the operator.
+With `clusterAuthenticationEnabled`, a name server accepts a request that changes its data only from two users: the brokers' own user
+(`innerClientAuthenticationCredentials`), and the operator (`initAuthenticationUser`).
 
 The clauses of this page are based on the description of Apache RocketMQ's access control in ref:features#5.1, #5.2.
 
@@ -13,7 +15,8 @@ The clauses of this page are based on the description of Apache RocketMQ's acces
 
 - A server may accept the same signed request from one of Apache's clients more than once. The request's signature has no nonce (a value
   that is used only once), so somebody who has copied the request can send it again.
-- Access control does not keep network traffic secret, and does not prove that an answer really comes from the server. Both need TLS.
+- Access control (users and their policies) does not keep network traffic secret, and does not prove that an answer really comes from the
+  server. Both need TLS.
 - While a slave or a former master is cut off from the rest of its broker group, it may not know that a user has been changed.
 - Routes, the names of topics and the addresses of brokers are not secret. A name server gives them to every client that asks.
 """
@@ -188,7 +191,12 @@ def ended_with(history: History, allowed: bool) -> Iterator[SendEnded]:
     "P-ACC-1",
     "No consumer receives a message whose send request was unsigned, was signed with a wrong password, was altered after it was signed, "
     "or was a copy (replay) of a request from trmq's client. With the setting signatureNonceRequired, this also holds for a copy of a "
-    "request from any other client.",
+    "request from any other client, because the broker then refuses each signature without a nonce (a value that makes a request valid "
+    "only once). This requires that the brokers have authenticationEnabled, and that authenticationWhitelist does not list the request's "
+    "code. Exception: the signature of Apache's remoting clients covers a request's body and the values of its fields, but not the "
+    "request's code, the names of its fields, or the borders between them. Without signatureNonceRequired, a broker may accept a request "
+    "in which these parts were altered. Exception: a gRPC client signs only the time, so its signature does not protect the content of a "
+    "request.",
     source=SIGNATURES,
     mutants=("body_is_not_signed", "stamp_is_ignored"),
     upstream="accepts a copied request",
@@ -202,8 +210,11 @@ def no_forgery(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-2",
-    "After a user's permission to send was revoked and the master has confirmed that change, this master and every later master refuse "
-    "the user's sends. No consumer receives the messages of these sends. This holds until the next change of that user begins.",
+    "After an operator has revoked a user's permission to send (for example with `trmq user revoke`) and the master has confirmed that "
+    "change, this master and every later master of the broker group refuse the user's sends. No consumer receives the messages of these "
+    "sends. This holds until the next change of that user begins. A change is confirmed when the master has answered it with success and "
+    "without a warning. This requires that the brokers have authenticationEnabled and authorizationEnabled, and that neither "
+    "authenticationWhitelist nor authorizationWhitelist lists the request's code.",
     source=POLICIES,
     mutants=("changed_user_stays_cached", "users_are_not_written"),
     upstream="each broker has its own list of users, so a new master may have different users",
@@ -217,10 +228,13 @@ def revoked_stays_revoked(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-3",
-    "After a user was granted the permission to send or to consume and the master has confirmed that change, neither this master nor a "
-    "later master refuses the user's sends or pulls with NO_PERMISSION. The brokers also serve every other request that the user's policy "
-    "entries allow, whatever other users do and whatever permissions other users lose. This holds until the next change of that user "
-    "begins.",
+    "After an operator has granted a user the permission to send or to consume (for example with `trmq user allow`) and the master has "
+    "confirmed that change, neither this master nor a later master of the broker group refuses the user's sends or pulls with "
+    "NO_PERMISSION. The brokers also serve every other request that the user's policy entries allow, whatever other users do and whatever "
+    "permissions other users lose. This holds until the next change of that user begins. A change is confirmed when the master has "
+    "answered it with success and without a warning. Exception: a broker may refuse a request for a reason that does not concern the "
+    "user, also with NO_PERMISSION. For example, an operator may have made the topic or the broker read-only, or may have disabled "
+    "consumption for the consumer group.",
     source=POLICIES,
     mutants=("users_are_not_replicated",),
     upstream="each broker has its own list of users, so a new master may have different users",
@@ -237,7 +251,9 @@ def granted_stays_granted(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-4",
-    "A user's password appears in no answer from a server, in no file that lists the users, and in no commit log.",
+    "A user's password appears as plain text in no answer from a server, in no file in which a broker stores the users, and in no commit "
+    "log. Exception: a server's configuration file contains the passwords of the operator and of the brokers' own user, if you set "
+    "initAuthenticationUser and innerClientAuthenticationCredentials in that file.",
     source=POLICIES,
     mutants=("password_is_not_sealed",),
     upstream="answers and files contain the passwords (ref:features#A1, #A2)",
@@ -249,9 +265,12 @@ def passwords_stay_secret(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-5",
-    "After a user's permission to consume was revoked and the master has confirmed that change, the user receives no message that is sent "
-    "later. This also holds for a pull that was already waiting at the broker (a long poll). It holds until the next change of that user "
-    "begins.",
+    "After an operator has revoked a user's permission to consume (for example with `trmq user revoke`) and the master has confirmed that "
+    "change, the user receives no message that is sent later. This also holds for a pull that was already waiting at the broker (a long "
+    "poll). It holds until the next change of that user begins. A change is confirmed when the master has answered it with success and "
+    "without a warning. This requires that the brokers have authenticationEnabled and authorizationEnabled, and that neither "
+    "authenticationWhitelist nor authorizationWhitelist lists the request's code. Exception: a slave or a former master that is cut off "
+    "from the rest of its broker group may still use the user's old permissions.",
     source=POLICIES,
     mutants=("held_pull_outlives_its_right",),
     upstream="does not check the permission again for a pull that is already waiting",
@@ -266,9 +285,9 @@ def nothing_after_revocation(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-6",
-    "A name server with clusterAuthenticationEnabled refuses the following requests, unless they are signed by the brokers' own user or "
-    "by the operator: closing a broker group for sends, registering a broker, removing a route, and writing the name server's key-value "
-    "configuration.",
+    "A name server with clusterAuthenticationEnabled refuses the following requests, unless they are signed by the brokers' own user "
+    "(innerClientAuthenticationCredentials) or by the operator (initAuthenticationUser): closing a broker group for sends (`mqadmin "
+    "wipeWritePerm`), registering a broker, removing a route, and writing the name server's key-value configuration.",
     source=SIGNATURES,
     mutants=("name_server_checks_no_change",),
     upstream="a name server does not check users",
@@ -283,7 +302,9 @@ def routes_stay_protected(history: History) -> Witnesses:
     "P-ACC-7",
     "Only a user of the type Super may make another user a Super user, or pull from a broker's internal topics. Any other user may change "
     "a user, a policy, a topic or a consumer group, or pull from a topic, only if an entry in that user's policies allows it. In "
-    "request-reply messaging, no user receives the replies for a client id that a broker has reserved for another user.",
+    "request-reply messaging, no user receives the replies for a client id that a broker has reserved for another user. A broker reserves "
+    "a client id for the user who has signed that client's heartbeat. This requires that the brokers have authenticationEnabled and "
+    "authorizationEnabled, and that neither authenticationWhitelist nor authorizationWhitelist lists the request's code.",
     source=POLICIES,
     mutants=("each_user_is_a_super_user",),
     upstream="not compared",
@@ -296,10 +317,11 @@ def no_right_without_an_entry(history: History) -> Witnesses:
 
 @clause(
     "P-ACC-8",
-    "After its first 21 wrong passwords, a connection that waits for each refusal can try at most ten passwords per second. A client may "
-    "also guess without waiting, with a new connection for each guess. After more than 101 new connections from one address have failed "
-    "to authenticate at the same time, a quick answer no longer shows that a password is right: the answer to the right password is "
-    "delayed too.",
+    "After its first 21 wrong passwords, a connection that waits for the server's refusal of each password can try at most ten passwords "
+    "per second. A client may also guess without waiting, with a new connection for each guess. After more than 101 new connections from "
+    "one address have failed to authenticate at the same time, a quick answer no longer shows that a password is right: the answer to the "
+    "right password is delayed too. Exception: a gRPC endpoint checks up to 16 client ids of one connection at the same time, so a gRPC "
+    "connection can try 16 times as many passwords.",
     source=SIGNATURES,
     mutants=("a_guess_is_refused_at_once",),
     upstream="refuses each wrong password without a delay",

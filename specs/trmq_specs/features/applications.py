@@ -10,8 +10,8 @@ and for order, which are described in ref:features#3.
 
 **Not promised**:
 
-- trmq promises nothing for a message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of every
-  broker.
+- The clauses of this page promise nothing for a message whose send was not answered with SEND_OK, or that a fault has removed from the
+  commit log of every broker.
 - A message handler may receive a message more than once.
 - Messages with the same sharding key may go to another queue while a broker group is missing from the producer's route. Two kinds of client
   (for example Java and Go) may also choose different queues for the same sharding key.
@@ -120,8 +120,13 @@ def outcomes(history: History, outcome: str) -> Counter[tuple[str, int]]:
 @clause(
     "P-APP-1",
     "Each consumer group processes each message whose send got SEND_OK (a handler of the group reports success for it), or the message "
-    "becomes a dead letter of that group. If the broker delivers a message for at most one retry, this happens within 300 s after the "
-    "faults have ended.",
+    "becomes a dead letter of that group. If the broker delivers a message for at most one retry, the message is processed or is a dead "
+    "letter within 300 s after the faults have ended. Exception: the promise does not apply to a message that a fault has removed from "
+    "the commit log of every broker. Exception: a consumer group need not get a message that its filter excludes, or that retention, "
+    "compaction or an operator has deleted. Exception: a consumer group need not get the messages before the offset at which it starts as "
+    "a new group, or to which a seek or `trmq group reset` has moved it. Exception: a broadcasting consumer gets no retries and makes no "
+    "dead letters, so it skips a message that it fails to process. Exception: the time limit does not apply to a consumer group that is "
+    "paused or has a rate limit, or whose handlers cannot keep up.",
     source="ref:refusals#4, #6",
     kind="eventually",
     mutants=("a_former_master_refuses_gos_send_back",),
@@ -139,7 +144,11 @@ def handled_or_dead(history: History) -> Witnesses:
 @clause(
     "P-APP-2",
     "A message becomes a dead letter only after the consumer group's handlers have failed to process it on the first delivery and on each "
-    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times.",
+    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times. Exception: a message becomes a dead "
+    "letter at once if a handler asks for that (in trmq's client, with `nack(delay_level=-1)`), or if trmq's consumer cannot decode the "
+    "message. Exception: a message becomes a dead letter at once if a consumer sends a copy of it to the group's retry topic while an "
+    "orderly consumer of the group has locked a queue at that broker. Exception: with pop consumption, a delivery also counts as failed "
+    "if its invisible time ends without an ack.",
     source="ref:client#6",
     mutants=("the_last_retry_is_left_out",),
     modes=FEATURE_MODES,
@@ -174,7 +183,9 @@ def a_key_keeps_its_queue(history: History) -> Witnesses:
 @clause(
     "P-APP-4",
     "An orderly consumer group with unlimited retries begins to process a message only after its handlers have reported success for all "
-    "earlier messages of that queue. The earlier messages are those that got SEND_OK before this message was sent.",
+    "earlier messages of that queue. The earlier messages are those that got SEND_OK before this message was sent. Exception: the group "
+    "continues after a message that has become a dead letter. Despite unlimited retries, a message becomes a dead letter if a handler "
+    "asks for that (in trmq's client, with `nack(delay_level=-1)`), or if trmq's consumer cannot decode the message.",
     source="ref:client#6",
     mutants=("a_member_starts_one_message_late",),
     modes=FEATURE_MODES,
@@ -192,9 +203,9 @@ def in_the_order_of_the_sends(history: History) -> Witnesses:
 @clause(
     "P-APP-5",
     "During the first 30 s in which a handler of an orderly consumer group processes a message, the group does not begin to process "
-    "another message of the same queue. Exception: in a broker group without elections, a master loses its queue locks when it is "
-    "replaced or restarts. If that has happened since 30 s before a handler began to process a message, a different consumer may begin "
-    "another message of the same queue.",
+    "another message of the same queue. Exception: in a broker group without elections, the queue locks (which reserve each queue for one "
+    "orderly consumer) may be lost when the master is replaced or restarts. If the master was replaced or has restarted while a handler "
+    "processes a message, or in the 30 s before the handler began, a different consumer may begin another message of the same queue.",
     source="ref:client#6",
     mutants=("each_member_gets_the_lock",),
     upstream="the queue locks are lost also when masters are elected",

@@ -1,12 +1,12 @@
 """# Delayed delivery
 
 A fault from which the broker can recover loses no message (ref:articles#reliability). That includes a delayed message that is not yet due.
-A producer chooses the delay by its *level*. The delay levels are those of `messageDelayLevel` in Apache RocketMQ 5.4.0: "1s 5s 10s 30s 1m
-2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
+A producer chooses the delay by its *level*. The setting `messageDelayLevel` lists the delays of the levels. Its default is that of Apache
+RocketMQ 5.4.0: "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
 
 The broker first stores a delayed message outside its topic, and copies the message to its topic when it is due. The broker records how far
 it has got with these deliveries. After a crash, it may deliver the last messages again, but it skips none. In a broker group with several
-brokers, setting a machine's wall clock changes no delay.
+brokers, setting the wall clock of one machine changes no delay.
 
 The clauses of this page are also based on the class `ScheduleMessageService` in Apache RocketMQ's source code, and on the description of
 Apache RocketMQ in ref:ha-semantics#P-DLY-1 to #P-DLY-3, and in ref:client#8.
@@ -15,7 +15,7 @@ Apache RocketMQ in ref:ha-semantics#P-DLY-1 to #P-DLY-3, and in ref:client#8.
 
 - The clauses of this page promise only the delays of the delay levels. The page `timer` covers messages with any other delay.
 - trmq promises no order between messages with different delay levels.
-- If a message became due while its broker was down, it may not arrive as soon as the broker is back. The consumers must first find the
+- If a message became due while its broker was down, it may arrive some time after the broker is back. The consumers must first find the
   broker again.
 - After a crash of the broker, a delayed message may arrive more than once (P-DUP-R4).
 - If a delayed message waits during a power loss, and most wall clocks of its broker group are wrong, the message may arrive after a wrong
@@ -157,8 +157,9 @@ def never_early(history: History) -> Witnesses:
     "A delayed message reaches the consumers within 2 s after it is due. After a disturbance, these 2 s begin no earlier than 45 s after "
     "the disturbance has ended. The disturbances are: a pause of a node, a lasting fault (of a link, a disk or a clock), the start or "
     "stop of a node, and a change of the consumers or of their assigned queues. A disturbance in another broker group counts only if it "
-    "overlaps with such a wait of the message's own broker group, or if it ends when the test ends all faults of the whole cluster at "
-    "once.",
+    "overlaps with a disturbance of the message's own broker group or with the 45 s after that, or if it ends when the test ends all "
+    "faults of the whole cluster at once. Exception: the time limit does not apply to a consumer group that is paused or has a rate "
+    "limit, or whose handlers cannot keep up.",
     source=SCHEDULE,
     kind="eventually",
     mutants=("delay_too_late",),
@@ -170,8 +171,11 @@ def punctual(history: History) -> Witnesses:
 
 @clause(
     "P-DLY-3",
-    "Every acknowledged delayed message is delivered within the time limit of P-DLY-2, even if brokers crash, unless faults have "
-    "destroyed every copy of the message.",
+    "Every delayed message whose send got SEND_OK is delivered, even if brokers crash. The time limit is that of P-DLY-2: 2 s after the "
+    "message is due, or 47 s after the end of the last disturbance (such as a crash and restart of a broker), whichever is later. "
+    "Exception: a delayed message may never be delivered if faults have destroyed every copy of it that SEND_OK promised (P-LOSS-1). "
+    "Exception: a delayed message is not delivered if its topic was deleted before the message was due. Exception: the time limit does "
+    "not apply to a consumer group that is paused or has a rate limit, or whose handlers cannot keep up.",
     source=NONE_LOST,
     kind="eventually",
     mutants=("delay_progress_runs_ahead",),

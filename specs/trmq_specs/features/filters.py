@@ -3,7 +3,7 @@
 A consumer group can subscribe with a filter: a condition on the properties of a message, written in SQL92. For each message, the condition
 is true, false or unknown. A comparison is unknown if the property is missing, or if the comparison needs a number and the property is not a
 number. For example, `price > 5` is unknown for a message without the property `price`. The consumer group receives exactly the messages for
-which its condition is true.
+which its condition is true. A broker serves a pull with an SQL92 filter only with `enablePropertyFilter=true`, which is off by default.
 
 The clauses of this page are based on `ExpressionMessageFilter` and `SelectorParser.jj` in Apache RocketMQ's source code, and on the
 description of Apache RocketMQ in ref:features#4.
@@ -108,8 +108,9 @@ def received(history: History) -> Iterator[MatchReceived]:
 
 @clause(
     "P-FIL-1",
-    "A consumer group receives only messages for which its SQL92 filter is true. This holds for a master and for a slave, and for pull "
-    "and pop consumption.",
+    "A consumer group receives only messages for which its SQL92 filter (a condition on a message's properties) is true. This holds for a "
+    "master and for a slave, and for pull and pop consumption. This requires that all consumers of the consumer group use the same "
+    "filter. Exception: after the consumer group has changed its filter, it may still receive a message that already waited for a retry.",
     source=SQL,
     mutants=("unknown_counts_as_false",),
     modes=FEATURE_MODES,
@@ -123,7 +124,13 @@ def only_matches(history: History) -> Witnesses:
 
 @clause(
     "P-FIL-2",
-    "A consumer group receives every acknowledged message for which its SQL92 filter is true, within 60 s after the last fault.",
+    "A consumer group receives every message whose send got SEND_OK and for which the group's SQL92 filter (a condition on a message's "
+    "properties) is true, within 60 s after the last fault. This requires that all consumers of the consumer group use the same filter. "
+    "This requires also that the brokers have enablePropertyFilter=true, if the consumers pull. Exception: the promise does not apply to "
+    "a message that faults have destroyed (P-LOSS-1), or that retention, compaction or an operator has deleted. Exception: a consumer "
+    "group need not get the messages before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has "
+    "moved it. Exception: the time limit does not apply to a consumer group that is paused or has a rate limit, or whose handlers cannot "
+    "keep up.",
     source=SQL,
     kind="eventually",
     mutants=("a_fraction_is_no_number", "a_pull_skips_the_record_at_its_limit"),

@@ -17,7 +17,7 @@ description of Apache RocketMQ in ref:ha-semantics#C2.
   queue from the commit log.
 - The records of one queue may lie far apart in the commit log.
 - At the moment when the broker acknowledges a send, consumers may not yet be able to read the message. They can read it within a second
-  (P-CQ-4).
+  (P-CQ-4), unless they must wait for a flush (P-FLUSH-2) or for a slave (P-ACK-11).
 """
 
 from __future__ import annotations
@@ -61,8 +61,11 @@ class Rebuilt:
 
 @clause(
     "P-CQ-1",
-    "Entry i of a consume queue (the index of one queue) points to the record that has the same topic and queue, and the queue offset i. "
-    "The size and the tags in the entry agree with that record.",
+    "Entry i of a consume queue (the index of one queue) points to the record in the commit log that has the same topic and queue, and "
+    "the queue offset i. The size and the tags in the entry agree with that record. Exception: in the broker's internal topics for "
+    "delayed and scheduled messages, an entry contains the time of delivery instead of the tags. Exception: in a batch topic, one record "
+    "can contain a whole batch of messages. That record has one entry for each of its messages. These entries contain a mark instead of "
+    "the tags.",
     source=QUEUE,
     mutants=("wrong_tags",),
 )
@@ -75,7 +78,10 @@ def entries_are_true(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-2",
-    "A consume queue (the index of one queue) has exactly one entry for each record of that queue in the commit log.",
+    "A consume queue (the index of one queue) has exactly one entry for each record of that queue in the commit log. Exception: in a "
+    "batch topic, one record can contain a whole batch of messages. That record has one entry for each of its messages. Exception: a "
+    "record gets its entry only when consumers may read it. For that, the broker may have to wait for a flush (P-FLUSH-2) or for a slave "
+    "(P-ACK-11). Exception: a record that is marked as a prepared or rolled-back transaction has no entry.",
     source=QUEUE,
     mutants=("dispatch_twice",),
 )
@@ -88,8 +94,8 @@ def one_entry_each(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-3",
-    "If the broker builds the consume queue entries for a part of the commit log a second time, nothing changes: a record keeps the same "
-    "entry across restarts.",
+    "If the broker builds the entries of the consume queues (the indexes of the queues) for a part of the commit log a second time, "
+    "nothing changes: a record keeps the same entry across restarts.",
     source=QUEUE + "#putMessagePositionInfo",
     mutants=("dispatch_twice",),
     faults=STOPS,
@@ -109,8 +115,10 @@ def dispatch_is_idempotent(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-4",
-    "At most 1 s after the broker has stored its last message, each consume queue has an entry for each message of that queue. After the "
-    "broker has refused a message for a queue, or has stopped, this holds again once the broker stores the next message in that queue.",
+    "At most 1 s after the broker has stored its last message, each consume queue (the index of one queue) has an entry for each message "
+    "of that queue. After the broker has refused a message for a queue, or has stopped, this holds again once the broker stores the next "
+    "message in that queue. Exception: a record gets its entry only when consumers may read it. For that, the broker may have to wait for "
+    "a flush (P-FLUSH-2) or for a slave (P-ACK-11).",
     source="org.apache.rocketmq.store.DefaultMessageStore",
     kind="eventually",
     mutants=("dispatch_stops",),
@@ -143,7 +151,8 @@ def nothing_beyond_confirm(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-6",
-    "If the consume queues are deleted and the broker rebuilds them from the commit log, they are the same as before.",
+    "If the consume queues (the indexes of the queues) are deleted and the broker rebuilds them from the commit log, they are the same as "
+    "before. Exception: the broker does not rebuild the entries of records that retention has deleted from the commit log.",
     source=QUEUE,
     mutants=("rebuild_differs",),
 )
@@ -167,7 +176,8 @@ def rebuilt_queues_are_equal(history: History) -> Witnesses:
 @clause(
     "P-CQ-7",
     "The minimum offset that a broker reports to consumers for a queue is never greater than the queue's maximum offset. The messages "
-    "that consumers receive lie between these two offsets. Neither offset decreases until the broker restarts.",
+    "that consumers receive lie between these two offsets. Neither offset decreases until the broker restarts. Exception: a queue's "
+    "offsets can also decrease when its topic is deleted, or when the broker truncates its commit log to follow another master.",
     source=QUEUE,
     mutants=("max_offset_back",),
 )

@@ -4,10 +4,10 @@ A crash of the operating system or a power loss destroys either no message or a 
 (ref:articles#reliability). SYNC_FLUSH makes each message durable; ASYNC_FLUSH is faster (ref:articles#flush-modes). Data is *durable* if it
 is on the disk, so that it would survive a power loss.
 
-Under SYNC_FLUSH, a producer gets SEND_OK only after an fsync that covers the message. Under ASYNC_FLUSH, a producer gets SEND_OK as soon as
-the message is in the operating system's page cache. The page cache survives a kill of the broker process, but not a power loss. To decide
-what is durable, the checks on this page observe the disk, including the names of the files. They do not trust what the broker reports as
-flushed.
+Under SYNC_FLUSH, a producer gets SEND_OK only after an fsync that covers the message. The exception is a message with the property
+WAIT=false. Under ASYNC_FLUSH, a producer gets SEND_OK as soon as the message is in the operating system's page cache, unless the master
+must also wait for slaves. The page cache survives a kill of the broker process, but not a power loss. To decide what is durable, the checks
+on this page observe the disk, including the names of the files. They do not trust what the broker reports as flushed.
 
 The cited articles do not say what happens if an fsync stalls or fails, or how long the asynchronous flush may be delayed. The rules for
 these cases are based on the classes `GroupCommitService` and `FlushRealTimeService` in Apache RocketMQ's source code, and on the
@@ -82,7 +82,8 @@ class DurableLog:
 @clause(
     "P-FLUSH-1",
     "Under SYNC_FLUSH, SEND_OK means that every byte of the commit log up to the end of the message's record is durable (it would survive "
-    "a power loss). The name of the file that contains the record is durable too.",
+    "a power loss). The name of the file that contains the record is durable too. Exception: the promise does not apply to a message with "
+    "the property WAIT=false, with which the producer asks the broker not to wait.",
     source=f"{EACH_IS_DURABLE}; {GROUP_COMMIT}",
     mutants=("ack_before_fsync", "sync_forgets_segment", "no_directory_sync"),
     faults=("os-crash", "power"),
@@ -118,7 +119,8 @@ def nothing_served_before_durable(history: History) -> Witnesses:
 @clause(
     "P-FLUSH-3",
     "The flushed offset, up to which the broker reports its commit log as flushed, never decreases until the broker restarts. The flushed "
-    "offset is never beyond the end of the appended bytes, and never beyond the end of the bytes that are really durable on the disk.",
+    "offset is never beyond the end of the appended bytes, and never beyond the end of the bytes that are really durable on the disk. "
+    "Exception: the flushed offset also decreases when the broker truncates its commit log to follow another master.",
     source="org.apache.rocketmq.store.MappedFileQueue#flush",
     mutants=("sync_forgets_segment",),
 )
@@ -141,9 +143,14 @@ def mark_only_grows(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-4",
-    "Every request to store a message gets exactly one answer within the flush timeout plus 0.1 s, unless the broker crashes first. If "
-    "the fsync stalls, the answer is FLUSH_DISK_TIMEOUT. The check of this clause judges the number and the time of the answers. "
-    "P-FLUSH-1 checks that the answer under SYNC_FLUSH is not SEND_OK before the fsync has ended.",
+    "Every request to store a message gets exactly one answer within the flush timeout (syncFlushTimeout) plus 0.1 s, unless the broker "
+    "crashes first. If the fsync stalls under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT. The check of this clause judges the number "
+    "and the time of the answers. P-FLUSH-1 checks that the answer under SYNC_FLUSH is not SEND_OK before the fsync has ended. Exception: "
+    "a one-way request gets no answer. Exception: a send with the property WAIT=false does not wait for the fsync, and so never gets "
+    "FLUSH_DISK_TIMEOUT (P-ACK-3 has the details). Exception: if the master also waits for slaves, the time limit of P-ACK-4 applies, and "
+    "the answer may report the missing copies instead. Exception: the answer may come later while the operating system blocks the "
+    "broker's write to the disk, or while the broker's process is paused. Exception: the answer to a send may come later while the master "
+    "transfers leadership to a slave, or if the message has many or long message keys and the master's key index lags behind.",
     source="org.apache.rocketmq.store.FlushDiskWatcher",
     kind="eventually",
     mutants=("flush_timeout_forgotten", "late_answer_twice"),
@@ -169,8 +176,9 @@ def everyone_is_answered(history: History) -> Witnesses:
 
 @clause(
     "P-FLUSH-5",
-    "Under ASYNC_FLUSH, a message is durable at the latest 0.5 s plus the duration of two fsyncs after its SEND_OK. This also holds while "
-    "further messages keep arriving. An idle broker reports its whole commit log as flushed.",
+    "Under ASYNC_FLUSH, a message is durable (it would survive a power loss) at the latest 0.5 s plus the duration of two fsyncs after "
+    "its SEND_OK. The 0.5 s are the default of flushIntervalCommitLog. This also holds while further messages keep arriving. An idle "
+    "broker reports its whole commit log as flushed.",
     source="org.apache.rocketmq.store.CommitLog$FlushRealTimeService",
     kind="eventually",
     mutants=("async_flush_never", "async_flush_waits_for_a_pause"),
