@@ -1,10 +1,11 @@
 """# The proxy: one address that outlasts a failover
 
 If a master fails, a producer can send to another broker group (ref:articles#sending). With only one broker group it cannot do that:
-Apache's clients keep the dead master's address until they next ask for the route, up to 30 s later (ref:client#1). `trmq proxy
---remoting-port` gives these clients a stable port for each broker. The proxy forwards a connection on a master's port to the master that
-the name servers list. During an election the connection waits, and it stays open when its master fails. The proxy sends the client's
-heartbeats to the next master, and then the requests that have no answer yet. So a client needs no retry of its own (ref:client#3).
+Apache's clients keep the dead master's address until they next ask for the route, up to 30 s later (ref:client#1).
+`trmq proxy --remoting-port` gives these clients a stable port for each broker. The proxy forwards a connection on a master's port to the
+master that the name servers list. During an election the connection waits, and it stays open when its master fails. The proxy sends the
+client's heartbeats to the next master, and then repeats the unanswered requests that are safe to repeat (P-PXY-11). So if the failover is
+quick (P-PXY-5), a client needs no retry of its own (ref:client#3).
 
 A broker group is *settled* while all of these are true: its brokers have caught up with the master, the name servers list it, no fault is
 active at its servers or clients, and a message has gone through the proxy since the last fault. A *failover* begins when the master of a
@@ -14,18 +15,20 @@ The next master may be the same broker, if only its process had ended.
 **Not promised**:
 
 - A connection through the proxy ends when its master fails, if the connection comes from trmq's own client, or if the proxy forwards its
-  TLS without decrypting it. The client must then retry.
-- A retry that the client itself makes may store a second copy of the message, unless the brokers have a duplicate window (P-ONCE-1).
+  TLS without decrypting it. The client must then retry. P-PXY-11 lists further kinds of connection that end with their broker.
+- A retry that the client itself makes may store a second copy of the message, unless the brokers have a duplicate window (a list of recent
+  message ids, see P-ONCE-1).
 - If the proxy repeats a send at an Apache broker, that broker may store the message twice.
-- A send may fail while the proxy itself restarts or cannot reach the master, or while the master is full or lacks replicas.
-- A request may fail if a master had read it when the master's machine died, and the same broker is also the next master. A reboot takes
-  longer than the request's timeout.
+- A send through the proxy may fail while the proxy itself restarts or cannot reach the master, or while the master has a full disk or too
+  few slaves.
+- A request through the proxy may fail if the master's machine dies after the master has read the request, and the same broker is the master
+  again after the reboot. The reason is that a reboot takes longer than the request's timeout.
 - While a name server still lists a dead master, a pull through the proxy may not be served by a slave. If the master of a broker group
-  without elections dies without closing its connections, the name server lists it for 20 s more.
+  without elections dies without closing its connections, the name server lists it for up to 20 s more.
 - The brokers may get other ports at the proxy after all name servers have lost their disks while no proxy ran, unless the broker groups
-  have names such as `broker-a`.
-- The proxies may use different ports for a while, if two proxies give the same port number to two new broker groups, and one proxy's write
-  of that choice takes over 50 ms longer than the other's.
+  have names such as `broker-a`, from which the proxy can compute the ports.
+- The proxies of a cluster may use different ports for the same broker for a while. That happens if two proxies choose the same ports for
+  two new broker groups, and one proxy needs over 50 ms longer than the other to record its choice at the name servers.
 - A port of the proxy may lead to a broker of another broker group, if this broker has taken over the address of the port's own broker and
   has not registered yet.
 """
@@ -63,7 +66,11 @@ MACHINE_FAULTS = ("close", "kill", "power")
 MACHINE_DELIVERED_S = 5.0
 TWO_POLLS_S = 70.0
 """The time for two route polls of an official client. The first poll may go to the dead machine, and run into its timeout."""
-ONE_FAILOVER = "Exception: a further fault or change of the master ends the promise until the broker group is settled again."
+ONE_FAILOVER = (
+    "Exception: the promise covers only one failover (one replacement of the master). After any other fault or change of the master, it "
+    "does not apply until the broker group is settled again: the group has no fault, all its brokers have caught up, and a message has "
+    "gone through the proxy."
+)
 
 
 @event
@@ -356,8 +363,8 @@ class OwnProxyCalled(FeatureEvent):
 
 
 class Failover:
-    """Model: the master of a broker group without other faults fails, and the name server lists its successor at the time `ended`. A second
-    fault ends the promise."""
+    """Model: the master of a broker group without other faults fails, and the name server later lists the next master. After a second
+    fault, the model no longer requires that sends succeed."""
 
     def __init__(self) -> None:
         self.master = ""
@@ -401,11 +408,11 @@ class Failover:
 
 @clause(
     "P-PXY-1",
-    "Through the proxy, a send with the defaults of Java's client (three tries within 3 s) does not fail because the master is killed, "
-    "paused or cut off, or transfers leadership. A master also transfers leadership before a clean stop. The promise has these "
-    "conditions. Before the fault, all brokers of the group had caught up, and no other fault comes. The name server lists another broker "
-    f"as the master at most {LISTED_S:g} s after the send began, and at most {ELECTION_S:g} s after it removed the former master. The new "
-    "master has enough replicas to acknowledge the send.",
+    "In Raft mode and controller mode, a send through the proxy with the defaults of Java's client (three tries within 3 s) does not fail "
+    "because the master is killed, paused or cut off, or transfers leadership. A master also transfers leadership before a clean stop. "
+    "The promise has these conditions. Before the fault, all brokers of the broker group had caught up with the master, and no other "
+    f"fault follows. The name server lists another broker as the master at most {LISTED_S:g} s after the send began, and at most "
+    f"{ELECTION_S:g} s after it removed the former master. The new master has enough replicas to acknowledge the send.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client sends to the former master until it next asks for the route",
     modes=ELECTED,
@@ -431,7 +438,12 @@ def a_failover_fails_no_send(history: History) -> Witnesses:
     "P-PXY-2",
     "Once a proxy's route has named a port for a broker group, that port never connects a client to another broker group. This is also "
     "true after a broker group is added, after a proxy restarts, after a name server loses its disk, and when another broker group "
-    "registers the address of a former broker.",
+    "registers the address of a former broker. Exception: the proxy's ports may change if all name servers have lost their disks while no "
+    "proxy was running, unless the broker groups have names such as broker-a, from which the proxy can compute the ports. Exception: a "
+    "port of the proxy may lead to a broker of another broker group, if this broker has taken over the address of the port's own broker, "
+    "and has not registered at the name servers yet. Exception: a proxy may give a port to another broker group if the number of a broker "
+    "group changes at the name servers (that number selects the group's ports). For example, an operator changes the number, or two "
+    "proxies have chosen the same number for two new broker groups.",
     source="ref:client#1",
     upstream="a client reaches whichever broker has the address, until it next asks for the route",
     modes=EVERYWHERE,
@@ -449,7 +461,8 @@ def a_port_keeps_its_group(history: History) -> Witnesses:
 @clause(
     "P-PXY-3",
     "All proxies of a cluster use the same port for a given broker, counted from each proxy's first port. It does not matter when the "
-    "proxies have started.",
+    "proxies have started. Exception: two proxies may use different ports for a broker for a while, if they choose the same ports for two "
+    "new broker groups, and one proxy needs over 50 ms longer than the other to record its choice at the name servers.",
     source="ref:client#1",
     upstream="its proxy has one port, and decodes each request",
     modes=EVERYWHERE,
@@ -465,8 +478,13 @@ def proxies_agree(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-4",
-    "While the name server lists no master, a client can still pull through the proxy. If it pulls on a new connection to the proxy's "
-    f"port for the master, a slave serves that pull within {STAND_IN_S:g} s.",
+    "While the name server lists no master for a broker group, a client can still pull through the proxy. If the client pulls on a new "
+    f"connection to the proxy's port for the master, a slave serves that pull within {STAND_IN_S:g} s. This requires that a slave of the "
+    "broker group is running and serves pulls (slaveReadEnable, which is on by default). Exception: if the proxy's clientSendTimeoutMs is "
+    "longer than the default, the proxy waits that much longer for a new master before it lets a slave serve the pull. Exception: if the "
+    "proxy forwards a client's TLS without decrypting it, the proxy lets a slave serve the master's port only if that slave has shown "
+    "that it is a trmq broker (P-PXY-12). Exception: in Raft mode and controller mode, the slave refuses a pull whose offset may refer to "
+    "messages that an earlier failover has lost, because only a master can check that offset.",
     source="ref:articles#consuming; ref:client#4.2",
     upstream="a consumer switches to a slave only after it next asks for the route",
     kind="eventually",
@@ -485,7 +503,7 @@ def pulls_go_on_at_a_slave(history: History) -> Witnesses:
 
 @dataclass
 class Period:
-    """Model: the time that begins when a broker group is settled, and contains at most one failover."""
+    """Model: a period that begins when a broker group is settled (it has recovered from all faults), and contains at most one failover."""
 
     settled: GroupSettled
     struck: float = math.inf  # when the master's fault or hand-over began; infinite means "not yet", here and below
@@ -539,10 +557,12 @@ def periods(history: History) -> list[Period]:
 
 @clause(
     "P-PXY-5",
-    "A client that never retries keeps its connection through the proxy to a settled broker group, even during a failover of at most "
-    f"{LISTED_S:g} s. A group is settled if it has no fault, all its brokers have caught up, and a message has gone through the proxy "
-    f"since the last fault. The client's send ends without an error, unless a failover ends more than {LISTED_S:g} s after the send began, "
-    f"or more than {ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER}",
+    "A client that never retries keeps its connection through the proxy to a settled broker group, even during a failover (a replacement "
+    f"of the master) of at most {LISTED_S:g} s. A broker group is settled if it has no fault, all its brokers have caught up, and a "
+    "message has gone through the proxy since the last fault. The client's send ends without an error, unless a failover ends more than "
+    f"{LISTED_S:g} s after the send began, or more than {ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER} "
+    "Exception: the promise does not apply to a connection that the proxy cannot move to the next broker: a connection of trmq's own "
+    "client, a TLS connection that the proxy forwards without decrypting it, and the other cases in P-PXY-11.",
     source="ref:articles#sending; ref:client#3",
     upstream="a send with a queue selector fails, and the next sends fail too until the client asks for the route",
     modes=EVERYWHERE,
@@ -560,9 +580,13 @@ def a_client_needs_no_retry(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-6",
-    "Brokers without a duplicate window store each send through the proxy at most once, even if the proxy repeats it. If the send gets "
-    "SEND_OK, it has a record of its own at the offset in the answer, until the broker deletes that part of the queue. So if an "
-    "application deliberately sends one message twice, the queue has two records.",
+    "Brokers without a duplicate window (the list of recent message ids that duplicateWindowKeys turns on) store each send through the "
+    "proxy at most once, even if the proxy repeats it. If the send gets SEND_OK, it has a record of its own at the offset in the answer, "
+    "until the broker deletes that part of the queue. So if an application deliberately sends one message twice, the queue has two "
+    "records. Exception: Apache's brokers and older trmq brokers may store a send twice if the proxy repeats it. Exception: a broker may "
+    "store a second copy of a send that the proxy repeats, if clientSendTimeoutMs is higher at the proxy than at the broker. Exception: a "
+    "broker may store a second copy of a batch from Apache's Go client that the proxy repeats, if there is NAT between the proxy and the "
+    "brokers, and sendProxyProtocol is off.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client's retry can store a second copy",
     modes=EVERYWHERE,
@@ -584,8 +608,10 @@ def a_send_is_stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-7",
-    "If a client sends messages on one connection to the proxy, a queue has them in the order in which the client wrote them. This "
-    "applies to sends that expect an answer (not to one-way sends), even if the client does not wait for one answer before its next send.",
+    "If a client sends messages on one connection to the proxy, the messages of each queue are stored in the order in which the client "
+    "sent them. This applies to sends that expect an answer (not to one-way sends), even if the client does not wait for one answer "
+    "before its next send. Exception: a delayed or scheduled message enters its queue only when it is due, and the message of a "
+    "transaction only at its commit.",
     source="ref:client#3",
     upstream="several threads store the sends of a connection",
     modes=EVERYWHERE,
@@ -608,11 +634,14 @@ def sends_keep_their_order(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-8",
-    "A consumer that reads through the proxy from a settled broker group (P-PXY-5) needs no new heartbeat after a failover of at most "
-    f"{LISTED_S:g} s. The master lists the consumer as a member of its consumer group. The consumer gets each message within "
-    f"{DELIVERED_S:g} s after the message's SEND_OK or, in a failover, after the next master's first SEND_OK. If the proxy forwards a "
-    "slave's port to the master, it sends the master no heartbeat and no long-polling pull from that port, so that no consumer counts "
-    f"twice. {ONE_FAILOVER}",
+    "A consumer that reads through the proxy from a settled broker group needs no new heartbeat after a failover (a replacement of the "
+    f"master) of at most {LISTED_S:g} s. A broker group is settled if it has no fault, all its brokers have caught up, and a message has "
+    "gone through the proxy since the last fault. The master lists the consumer as a member of its consumer group, even if that master is "
+    f"new. The consumer gets each message within {DELIVERED_S:g} s after the message's SEND_OK or, in a failover, after the next master's "
+    "first SEND_OK. If the proxy's port for a slave leads to the master, the proxy forwards no heartbeat and no long-polling pull from "
+    f"that port, so that the master counts no consumer twice. {ONE_FAILOVER} Exception: the promise does not apply to a connection that "
+    "the proxy cannot move to the next broker: a connection of trmq's own client, a TLS connection that the proxy forwards without "
+    "decrypting it, and the other cases in P-PXY-11.",
     source="ref:articles#consuming; ref:client#4",
     upstream="a consumer gets nothing until it next asks for the route and sends a heartbeat",
     modes=EVERYWHERE,
@@ -639,9 +668,13 @@ def a_consumer_goes_on(history: History) -> Witnesses:
 @clause(
     "P-PXY-9",
     f"With the default `clientSendTimeoutMs`, the proxy does not forward a send to a broker more than {TIMEOUT_S:g} s after it has read "
-    "that send. By then, Apache's clients have stopped waiting for the answer. If the setting is longer, its value replaces that time. "
-    "One-way sends have no such limit. While a client waits for the answer to a request, the proxy does not give up on the request more "
-    f"than {EARLY_S:g} s before the request's timeout.",
+    "that send. By then, Apache's clients have stopped waiting for the answer, if they use their default timeout. If "
+    "`clientSendTimeoutMs` is longer, its value replaces that time. One-way sends have no such limit. While a client waits for the answer "
+    f"to a request, the proxy does not give up on the request more than {EARLY_S:g} s before the request's timeout. A request does not "
+    "contain its timeout, so the proxy assumes the default timeout of Apache's clients, or `clientSendTimeoutMs` for a send. Exception: "
+    "the proxy sets no time limit for the sends of trmq's own client, or for the sends in a TLS connection that it forwards without "
+    "decrypting it. Exception: the proxy may answer a request with an error long before its timeout, if the proxy closes the client's "
+    "connection, or if the broker fails and the request is not safe to repeat (P-PXY-11).",
     source="ref:client#3",
     upstream="nobody keeps a request for the next master",
     modes=EVERYWHERE,
@@ -657,10 +690,14 @@ def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-10",
-    "Until the proxy closes the connection, each of Apache's clients gets exactly one answer to each request that expects an answer, and "
-    f"none to a one-way request. The answer to a request for a queue's lock comes within {LOCK_TIMEOUT_S:g} s. Once a request is "
-    f"{TIMEOUT_S:g} s old, it no longer waits for a missing broker, unless it is a pull or a pop. If clientSendTimeoutMs is longer, its "
-    "value replaces that time. After a request is answered, it occupies no memory in the proxy.",
+    "Until the proxy closes a client's connection, each of Apache's clients gets exactly one answer to each request that expects an "
+    f"answer, and none to a one-way request. The answer to a request for a queue's lock comes within {LOCK_TIMEOUT_S:g} s. Once a request "
+    f"is {TIMEOUT_S:g} s old, the proxy no longer lets it wait for a missing broker, unless it is a pull or a pop. If clientSendTimeoutMs "
+    "is longer, its value replaces that time. After a request is answered, it occupies no memory in the proxy. Exception: a one-way send, "
+    "and a one-way commit or rollback of a transaction, wait in the proxy for a missing broker without a time limit of their own. "
+    "Exception: a client gets no answer if it would misinterpret an error, as Apache's Go client does for some requests. The proxy "
+    "forgets a request that a broker has left unanswered for 120 s. Exception: the promise does not apply to a TLS connection that the "
+    "proxy forwards without decrypting it.",
     source="ref:client#3; ref:refusals#4",
     upstream="a request to a dead broker runs into its timeout",
     modes=EVERYWHERE,
@@ -697,12 +734,15 @@ def _answer_is_due(history: History, request: RequestRead) -> float:
 
 @clause(
     "P-PXY-11",
-    "When a broker fails, the proxy repeats a client's request at the next broker only if that is safe. The proxy never repeats a change "
-    "that an operator requested. It repeats no request that a broker has already served, except a heartbeat. It marks each repeated send "
-    "as a repeat. It keeps a one-way send until a broker serves it, unless the proxy closes the client's connection first. If a Java "
+    "When a broker fails, the proxy repeats a client's request at the next broker only if that is safe. The proxy never repeats an "
+    "administrative request, such as the change of a topic. Except for a heartbeat, it repeats no request once a broker has carried it "
+    "out and the answer, if there is one, has reached the proxy. It marks each repeated send as a repeat, so that the broker can look for "
+    "a first copy. It keeps a one-way send until a broker serves it, unless the proxy closes the client's connection first. If a Java "
     "client has closed its connection, the proxy repeats none of its requests that expect an answer. The proxy moves a client's "
     "connection to the next broker, except in three cases: the client is trmq's own client, the connection has created a state in its "
-    "broker that the proxy cannot restore, or the client has used one request id (opaque) for two open requests.",
+    "broker that the proxy cannot restore (such as a subscription to lite topics, or heartbeats that are too large or too many to keep), "
+    "or the client has used one request id (opaque) for two open requests. Exception: if the proxy forwards a TLS connection without "
+    "decrypting it, the proxy repeats none of its requests, and closes the connection when the broker fails.",
     source="ref:client#3; ref:refusals#4",
     upstream="a one-way send to a dead broker is lost",
     modes=EVERYWHERE,
@@ -738,9 +778,11 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-12",
-    "The proxy forwards no pop request to a slave that is an Apache broker, because that slave would skip the popped messages after its "
-    "promotion. A master, or a slave that is a trmq broker, gets a client's pop requests, at least from the second request on. The proxy "
-    "refuses no pop request for such a broker.",
+    "The proxy forwards no pop request to a slave that is an Apache broker, because that slave would skip the popped messages after it "
+    "becomes the master. A master, or a slave that is a trmq broker, gets a client's pop requests, at least from the second request on; "
+    "the proxy itself may answer the first one with an empty result. The proxy refuses no pop request for a master or for a trmq slave. "
+    "Exception: the proxy cannot see the pop requests in a TLS connection that it forwards without decrypting it. So while the master's "
+    "port leads to a slave, the proxy closes such a connection to that port, unless the slave has shown that it is a trmq broker.",
     source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
     upstream="its slave accepts the pop",
     modes=(*PAIRS, *ELECTED),
@@ -757,7 +799,8 @@ def no_pop_at_apaches_slave(history: History) -> Witnesses:
 @clause(
     "P-PXY-13",
     "If a broker sends a request to a client through the proxy, the client's reply reaches that broker, with the request id (opaque) that "
-    "the broker chose. The reply never reaches a broker to which the proxy has moved the connection since.",
+    "the broker chose. If the proxy has moved the client's connection to the next broker in the meantime, the proxy drops the reply, so "
+    "the next broker never gets it.",
     source="ref:client#3",
     upstream="a connection has only one broker",
     modes=EVERYWHERE,
@@ -784,8 +827,9 @@ def _during_outages(history: History, way: str) -> Iterator[tuple[MachineWentDow
 
 @clause(
     "P-PXY-14",
-    "If the application uses a sidecar proxy, no send fails when one of the cluster's three machines is killed, loses its power, or stops "
-    "and returns. Each message is delivered within 5 s.",
+    "If an application uses a sidecar proxy (a proxy on the application's own machine), and the cluster runs in Raft mode on three "
+    "machines, no send fails when one of these three machines is killed, loses its power, or stops and returns. A consumer that also uses "
+    "a sidecar proxy receives each message within 5 s after its send began.",
     source="ref:client#1",
     upstream="a client keeps the dead master's address for up to 30 s",
     modes=RAFT_MODE,
@@ -800,8 +844,10 @@ def an_own_proxy_hides_a_lost_machine(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-15",
-    "If each of three machines runs a proxy, and a client uses these three proxies as its name servers, no send fails when one machine "
-    "shuts down cleanly and returns.",
+    "If each of the three machines of a cluster in Raft mode runs a proxy, and a client uses these three proxies as its name servers, no "
+    "send fails when one machine shuts down cleanly and returns. This requires that the stopping proxy directs its clients to the other "
+    "proxies, and waits for them to move. It does not do that with handOverDrainMs=0 or --advertise, or if its only address is 127.0.0.1 "
+    "or ::1. A proxy that listens on all addresses, or has remotingSharesPort, does it only if proxyOnEachMachine is on.",
     source="ref:client#1",
     upstream="its proxy needs a load balancer",
     modes=RAFT_MODE,
@@ -814,9 +860,9 @@ def a_listed_proxy_sends_its_clients_away(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-16",
-    "If a client uses the proxies of three machines as its name servers, and proxyOnEachMachine is on, the death of a machine fails only "
-    "those sends that would also fail without a proxy. These are the sends from Apache's clients to a master that ran on the dead "
-    "machine, until the client has asked for the route a second time.",
+    "If a client uses the proxies on the three machines of a cluster in Raft mode as its name servers, and proxyOnEachMachine is on, the "
+    "death of a machine fails only those sends that would also fail without a proxy. These are the sends from Apache's clients to a "
+    "master that ran on the dead machine, until the client has asked for the route a second time.",
     source="ref:client#1",
     upstream="each route names the proxy that has given it",
     modes=RAFT_MODE,
@@ -832,8 +878,9 @@ def a_list_is_no_worse_than_no_proxy(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-17",
-    "A sidecar proxy serves only connections over the loopback interface. Through this proxy, a client can do only what is permitted to "
-    "the user with whose credentials the client itself has signed the request.",
+    "A sidecar proxy (a proxy on the application's own machine, with proxyBesideApplication) serves only connections over the loopback "
+    "interface. Through this proxy, a client can do only what is permitted to the user with whose credentials the client itself has "
+    "signed the request.",
     source="ref:grpc#2",
     upstream="its proxy needs a Super user",
     modes=EVERYWHERE,

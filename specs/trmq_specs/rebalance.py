@@ -8,12 +8,14 @@ queues and the consumers, and computes its share of the queues with the same fun
 the same two lists. A consumer rebalances when a broker reports that a consumer has joined or left, when a route changes, and every 20 s.
 Until all consumers have rebalanced, a queue may have two owners (its messages may arrive twice) or no owner (its messages wait).
 
-In an orderly consumer group, a queue never has two owners. The old owner first finishes its current message, however long that takes, and
-the new owner waits. The locks of a dead consumer expire after 60 s.
+In an orderly consumer group, a consumer must lock a queue at the master before it consumes that queue, so the queue has only one owner. In
+a rebalance, the old owner first finishes its current message, however long that takes, and the new owner waits. The locks of a dead
+consumer expire after 60 s. But a queue can have two owners for up to 30 s after a master has started without knowing the locks, for example
+because it has no slaves. The page `order` has the exact promises.
 
 A fault of any broker can disturb the assignment of a consumer group's queues, for two reasons. A client counts as a consumer of the group
 while any master lists it. And if a broker group leaves a topic's route, the shares of all consumers change. This applies to the queues of
-the group's retry topic too.
+the consumer group's retry topic too.
 
 The clauses of this page are also based on the classes `RebalanceImpl` and `AllocateMessageQueueAveragely` in the source code of Apache
 RocketMQ 5.4.0, and on the description of Apache's clients in ref:client#5.
@@ -24,7 +26,7 @@ RocketMQ 5.4.0, and on the description of Apache's clients in ref:client#5.
 - In an orderly consumer group, a queue may take long to move to another consumer while a handler is working on one of the queue's messages.
 - The queues of one consumer may contain more messages than the queues of another consumer of the same group.
 - If a consumer's machine goes silent, the consumer may stay in its consumer group for 120 s before the broker removes it.
-- While consumers and brokers cannot reach each other, trmq promises nothing about the assignment of queues.
+- While consumers and brokers cannot reach each other, trmq promises nothing about the assignment of queues to consumers.
 - If the consumers of one consumer group subscribe to different topics, or use different allocation strategies, trmq promises nothing about
   the assignment of queues.
 - Some queues may have no consumer under an allocation strategy that omits queues (allocation by configuration, or by machine room).
@@ -180,8 +182,10 @@ class Membership:
 
 @clause(
     "P-REB-1",
-    "The queues that a consumer gets in a rebalance depend only on the sorted list of queues and the sorted list of the group's "
-    "consumers. If all consumers use the same two lists, every queue goes to exactly one consumer.",
+    "With a given allocation strategy, the queues that a consumer gets in a rebalance depend only on the sorted list of queues and the "
+    "sorted list of the consumer group's consumers. If all consumers use the same strategy and the same two lists, every queue goes to "
+    "exactly one consumer. Exception: a queue may go to no consumer under Apache's allocation strategies that omit queues (allocation by "
+    "configuration, or by machine room).",
     source=AVERAGELY,
     mutants=("allocation_depends_on_who_asks", "allocation_forgets_the_rest"),
 )
@@ -197,12 +201,15 @@ def shares_fit_together(history: History) -> Witnesses:
 
 @clause(
     "P-REB-2",
-    "When a consumer group has been stable for 21 s, and its brokers serve it, every queue belongs to exactly one of its consumers. The "
-    "group is stable from the latest of three moments. The first is the last time that a consumer joined, left or crashed. The second is "
-    "130 s after a consumer went silent without closing its connection. The third is 40 s after a topic was created, a node started or "
-    "stopped, or a pause or a fault of a link, a disk or a clock ended. Here every node counts, in any broker group, except for the "
-    "consumers of other consumer groups. An orderly group also waits for the messages that its consumers are handling, and waits 60 s for "
-    "the locks of a dead consumer.",
+    "When a consumer group has been stable for 21 s, every queue of its topic belongs to exactly one of its consumers. The consumer group "
+    "is stable from the latest of three moments. The first is the last time that a consumer joined, left or crashed. The second is 130 s "
+    "after a consumer went silent without closing its connection. The third is 40 s after a topic was created, a node started or stopped, "
+    "or a pause or a fault of a link, a disk or a clock ended. Here every node counts, in any broker group, except for the consumers of "
+    "other consumer groups. An orderly consumer group is stable only after its consumers have finished the messages that keep a queue "
+    "from moving, and only 60 s after a consumer has died, when that consumer's queue locks expire. This requires that each broker group "
+    "with queues of the topic has a running broker. For an orderly consumer group, that broker must be the master. This requires also "
+    "that all consumers of the consumer group subscribe to the same topics, and use the same allocation strategy, one that omits no "
+    "queue. Exception: in a broadcasting consumer group, each consumer reads all queues.",
     source=REBALANCE,
     kind="eventually",
     mutants=("nobody_looks_again", "the_dead_stay_members"),

@@ -1,17 +1,17 @@
 """# Failed messages: retries and dead letters
 
-No message is lost (ref:articles#reliability), not even a message that the application failed to handle. The consumer returns such a message
-to the broker, with a request that is called a *send-back*. The broker stores a copy in the consumer group's retry topic, with a delay that
-grows with each try (10 s, 30 s, 1 min ... 2 h). After the maximum number of retries (16), the copy becomes a dead letter and is not tried
-again.
+A message is not lost (ref:articles#reliability) if the application fails to handle it. The consumer returns such a message to the broker,
+with a request that is called a *send-back*. The broker stores a copy in the consumer group's retry topic, with a delay. By default, the
+delay grows with each try (10 s, 30 s, 1 min ... 2 h). After the maximum number of retries (16 by default), the copy becomes a dead letter
+and is not tried again.
 
-The copy has the same body, message keys and message id (UNIQ_KEY), and refers to the original message. If the broker does not accept the
-send-back, the consumer itself sends the message to the retry topic. If that send also fails, the consumer handles the message again locally
-after 5 s.
+The copy of a failed message in the retry topic has the same body, message keys and message id (UNIQ_KEY) as the original message, and
+refers to it. If the broker does not accept the send-back (the request that returns a failed message), the consumer itself sends the message
+to the retry topic (Apache's Go client skips this step). If that send also fails, the consumer handles the message again locally after 5 s.
 
-A send-back is *confirmed* when the broker has answered with success, and the stored copy is as safe as requested. A send-back is *in doubt*
-if it is not confirmed. It is also in doubt if the consumer or the queue's master was down or had a fault at that time, or in the 40 s
-before.
+A send-back (the request that returns a failed message) is *confirmed* when the broker has answered with success, and the stored copy is
+flushed and replicated as the broker's settings require. A send-back is *in doubt* if it is not confirmed. It is also in doubt if the
+consumer or the queue's master was down or had a fault at that time, or in the 40 s before.
 
 The clauses of this page are also based on `AbstractSendMessageProcessor#consumerSendMsgBack` and `ConsumeMessageConcurrentlyService` in the
 source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#P-RTY-1, #P-RTY-2, and in ref:client#6.
@@ -66,7 +66,8 @@ LOCALLY_S = 25.0
 
 
 class Tries:
-    """Model: the send-backs of each message, and how many tries the message can have had before each delivery."""
+    """Model: the send-backs of each message (the requests that return it after a failure), and how many tries the message can have had
+    before each delivery."""
 
     def __init__(self) -> None:
         self.back: dict[tuple[str, str, int], list[SendBackReceived]] = {}  # (group, message, which try comes next)
@@ -85,7 +86,8 @@ class Tries:
 
 
 class SendBacks:
-    """Model: the send-backs that no broker has confirmed, and the faults that can prevent a send-back or its answer from arriving."""
+    """Model: the send-backs (requests that return a failed message) that no broker has confirmed, and the faults that can prevent a
+    send-back or its answer from arriving."""
 
     def __init__(self) -> None:
         self.unconfirmed: dict[tuple[str, str], list[SendBackReceived]] = {}  # by (consumer group, message)
@@ -136,9 +138,12 @@ def comebacks(history: History) -> Iterator[tuple[MessageDelivered, float | None
 
 @clause(
     "P-RTY-1",
-    "If a consumer returns a failed message to the broker after k tries, the message arrives again as try k+1. It does not arrive before "
-    "the delay of level 3+k has elapsed, or the delay of the level that the consumer requested. Exception: a retry may arrive early if "
-    "the broker is the only broker of its group, and the broker's wall clock was set (P-TMR-1).",
+    "If a consumer returns a failed message to the broker after k retries (k is 0 for the first delivery), the message arrives again as "
+    "retry k+1. It does not arrive before the delay of the delay level 3+k has elapsed (10 s for the first retry, by default), or the "
+    "delay of the level that the consumer requested. Exception: if the consumer group has a retry policy of its own, and the consumer "
+    "requests no delay level, that policy sets the delay of a retry. Exception: after its last allowed retry, a failed message does not "
+    "arrive again, but becomes a dead letter (P-RTY-4). Exception: a retry may arrive early if the broker is the only broker of its "
+    "broker group, and the broker's wall clock was set (P-TMR-1).",
     source=SEND_BACK,
     mutants=("retry_level_off_by_one", "retry_keeps_the_count"),
 )
@@ -155,8 +160,9 @@ def never_before_its_delay(history: History) -> Witnesses:
 @clause(
     "P-RTY-2",
     "If a consumer cannot return a failed message for a retry because no broker accepts it, the consumer itself handles the message again "
-    "within 25 s. Until then, the consumer commits no offset beyond that message. This promise ends when the consumer leaves its group or "
-    "gives up the queue, or when another consumer takes over the queue.",
+    "within 25 s. Until then, the consumer commits no offset beyond that message. This promise ends when the consumer leaves its consumer "
+    "group or gives up the queue, or when another consumer takes over the queue. Exception: the promise does not apply to orderly "
+    "consumers, which always retry a failed message locally, or to broadcasting consumers, which drop it.",
     source=CONCURRENTLY,
     kind="eventually",
     mutants=("sendback_failure_passes_offset", "sendback_failure_is_forgotten"),
@@ -218,9 +224,13 @@ def again_from_here(history: History) -> Witnesses:
 @clause(
     "P-RTY-3",
     "After a broker has accepted a failed message for a retry, the message either becomes a dead letter or is delivered again on time. On "
-    "time means within 2 s, once the retry is due and the consumer group has been stable (P-REB-2) for 30 s. So a fault in any broker "
-    "group can postpone the retry, but a fault at a consumer of another consumer group cannot. Exception: a retry may never arrive if "
-    "faults destroyed every copy of it that the broker's answer promised (P-LOSS-1).",
+    "time means within 2 s, once the retry is due and the consumer group has been stable for 30 s. Stable means that no consumer has "
+    "joined or left, and that there was no recent fault; P-REB-2 has the exact definition. So a fault in any broker group can postpone "
+    "the retry, but a fault at a consumer of another consumer group cannot. Exception: a retry may never arrive if faults destroyed every "
+    "copy of it that the broker's answer promised (P-LOSS-1). Exception: the broker accepts a failed message but drops it, and stores "
+    "neither a retry nor a dead letter, in three cases: an operator has deleted or purged the message's topic; the consumer group has "
+    "retryQueueNums=0; or the consumer is Apache's Go client, and retention has already deleted the message. Exception: a retry may "
+    "arrive later if its consumer group is paused or has a rate limit.",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
@@ -252,14 +262,18 @@ def comes_again(history: History) -> Witnesses:
 
 @clause(
     "P-RTY-4",
-    "After its last try has failed, a message becomes a dead letter, and no later try follows. The dead letter has the message's body, "
-    "its message id (UNIQ_KEY) and a reference to the original. The consumer causes this with a final send-back, the request that returns "
-    "a failed message to the broker. Each final send-back that the broker confirms stores exactly one dead letter, as safely as a send "
-    "(P-LOSS-1). An unconfirmed final send-back stores at most one dead letter, and a stable consumer group (P-REB-2) creates a missing "
-    "dead letter within 60 s. Exception: after a send-back (the request that returns a failed message) that is in doubt, the consumer may "
-    "handle its own copy of the message once more, and the copy that the broker stored may still arrive. A send-back is in doubt if it is "
-    "unconfirmed, or if the consumer or the master had a recent fault. Exception: a duplicate of an earlier try may still arrive after "
-    "the last try (P-DUP-3, P-DUP-4).",
+    "After its last try has failed, a message becomes a dead letter (a message in the consumer group's dead-letter topic), and no later "
+    "try follows. The dead letter has the message's body, its message id (UNIQ_KEY) and a reference to the original. The consumer causes "
+    "this with a final send-back, the request that returns a failed message to the broker. Each final send-back that the broker confirms "
+    "stores exactly one dead letter, as safely as a send (P-LOSS-1). An unconfirmed final send-back stores at most one dead letter, and "
+    "if it stores none, the consumer group causes the missing dead letter within 60 s, once the group is stable (no consumer has joined "
+    "or left, and there was no recent fault; see P-REB-2). Exception: after a send-back (the request that returns a failed message) that "
+    "is in doubt, the consumer may handle its own copy of the message once more, and the copy that the broker stored may still arrive. A "
+    "send-back is in doubt if the broker has not confirmed it, or if the consumer or the master had a fault at that time or in the 40 s "
+    "before. Exception: a duplicate of an earlier try of a failed message may still arrive after the last try (P-DUP-3, P-DUP-4). "
+    "Exception: the broker accepts a failed message but drops it, and stores neither a retry nor a dead letter, in three cases: an "
+    "operator has deleted or purged the message's topic; the consumer group has retryQueueNums=0; or the consumer is Apache's Go client, "
+    "and retention has already deleted the message.",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

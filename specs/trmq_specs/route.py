@@ -4,20 +4,21 @@ A name server accepts the registrations of brokers, and checks that the brokers 
 has all routes (ref:articles#components). A broker registers with all name servers, so clients find the brokers even while some name servers
 are down (ref:articles#name-servers).
 
-A route therefore lists exactly the brokers whose registrations have not expired. A name server does not store routes on disk. After a
-restart it learns the routes from the brokers, which register as soon as they have reconnected.
+A route lists the brokers whose registrations at the name server have not expired, apart from the exceptions of P-RT-1 and P-RT-4. A name
+server does not store routes on disk. After a restart it learns the routes from the brokers, which register as soon as they have
+reconnected.
 
 The clauses of this page are also based on `RouteInfoManager` and `BrokerOuterAPI#registerBrokerAll` in the source code of Apache RocketMQ
 5.4.0, and on the description of Apache RocketMQ in ref:name-server#3 to #7.
 
 **Not promised**:
 
-- A client's route may be out of date. Clients refresh routes every 30 s and after a failure.
+- A client's route may be out of date. Clients refresh routes every 30 s. trmq's client also refreshes a route after a failed send or pull.
 - At a given moment, two name servers may have different routes.
 - A name server may not know a broker that cannot reach it.
 - If a broker dies without closing its connections, it may stay in the routes until its timeout at the name server has elapsed.
-- A slave that is promoted to master may lack a topic that the old master created in its last moment, before any message was sent to that
-  topic.
+- A slave that an operator makes the master (`trmq ha promote`) may lack a topic that the old master created in its last moment, before any
+  message was sent to that topic.
 """
 
 from __future__ import annotations
@@ -122,9 +123,12 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
 
 @clause(
     "P-RT-1",
-    "A route lists only the addresses of brokers that are registered now, apart from the delays that P-RT-2 allows. A route lists no "
-    "address under two broker ids. Exception: a route may list a slave in place of a missing master. Exception: if a broker's connection "
-    "ends at the moment at which it registers, the name server may keep the earlier registration that the new one would have replaced.",
+    "A route lists only the addresses of brokers that are registered at the name server now, apart from the short time that the name "
+    "server needs to remove a broker (P-RT-2). A route lists no address under two broker ids. Exception: a route may list a slave in "
+    "place of a missing master, as a name server with supportActingMaster=true does. Exception: if a broker's connection ends at the "
+    "moment at which it registers, the name server may keep the earlier registration that the new one would have replaced. Exception: if "
+    "the name server's setting balancerAddresses gives a load balancer for a broker group, routes list that load balancer in place of the "
+    "group's brokers.",
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )
@@ -140,8 +144,9 @@ def routes_name_the_registered(history: History) -> Witnesses:
 @clause(
     "P-RT-2",
     "A name server removes a broker from its routes within 5 s after the broker's connection ends. If a broker goes silent without "
-    "closing its connection, the name server removes it within the broker's timeout plus 5 s. Exception: a broker may stay in the routes "
-    "for longer if the name server has kept an earlier registration of that broker, as P-RT-1 allows.",
+    "closing its connection, the name server removes it within the broker's heartbeat timeout plus 5 s. Exception: a broker may stay in "
+    "the routes for longer if its connection ended at the moment at which it registered, and the name server has therefore kept an "
+    "earlier registration of that broker (P-RT-1).",
     source=ALIVE,
     kind="eventually",
     mutants=("lost_links_stay", "nobody_expires"),
@@ -157,9 +162,10 @@ def the_gone_leave(history: History) -> Witnesses:
 
 @clause(
     "P-RT-3",
-    "If a live broker is registered under a broker id, a registration with an older state version does not replace it. The state version "
-    "is a number in the registration that tells a newer master from an older one. A route never shows a broker group without a master as "
-    "writable.",
+    "If a live broker is registered under a broker id, another broker's registration with an older state version does not replace it at "
+    "the name server. The state version is a number in the registration that tells a newer master from an older one. A route never shows "
+    "a broker group without a master as writable. Exception: if the name server's setting balancerAddresses gives a load balancer for a "
+    "broker group, routes show that load balancer as the master, even while the group has no master.",
     source=f"{MANAGER}#registerBroker",
     mutants=("older_state_replaces", "slaves_are_writable"),
 )
@@ -175,10 +181,12 @@ def the_older_does_not_replace(history: History) -> Witnesses:
 
 @clause(
     "P-RT-4",
-    "If a broker group has a master, a name server's route lists each of the group's brokers within 1 s after it has registered, "
-    "independently of the other name servers. This applies to each topic that a route has already listed under that master. If the topic "
-    "was deleted in that broker group, or the master has lost its disk, the clause applies only from 65 s after the topic is created "
-    "again. A standby, or a broker that a forced switch has replaced, does not count as a broker of the group here (P-SITE-1, P-SITE-4).",
+    "If a broker group has a master, a name server's route lists each of the group's brokers within 1 s after that broker has registered, "
+    "independently of the other name servers. This applies to the route of each topic that a route has already shown on that broker group "
+    "with the same master. If the topic was deleted in that broker group, or the master has lost its disk, the clause applies only from "
+    "65 s after the topic is created again. Exception: routes list no standby (a broker that copies the log but does not vote, P-SITE-1), "
+    "and no broker that an operator has replaced with `trmq ha switch --force` (P-SITE-4). Exception: if the name server's setting "
+    "balancerAddresses gives a load balancer for a broker group, routes list that load balancer in place of the group's brokers.",
     source=WHOLE,
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),
@@ -230,8 +238,9 @@ def emptied_masters(history: History) -> list[tuple[float, str]]:
 @clause(
     "P-RT-5",
     "A broker registers with every name server. If a name server has lost its registrations, as in a restart, the broker registers with "
-    "it again within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active, except in other "
-    "broker groups. This applies to the same topics as P-RT-4.",
+    "it again within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active; pauses and "
+    "faults in other broker groups do not count. After that time, the name server's routes list the broker again, for each topic that a "
+    "route has already shown on the broker's group with the same master. P-RT-4 has the exceptions, such as deleted topics.",
     source=ALL,
     kind="eventually",
     mutants=("registers_at_one_only", "registers_once"),
@@ -276,8 +285,8 @@ def every_name_server_is_told(history: History) -> Witnesses:
 @clause(
     "P-RT-6",
     "A producer's sends end without an error while at least one of several name servers is running, even for a producer that starts while "
-    "the others are down. This requires that a master is running, that the application does not choose the queue, that no process is "
-    "paused, and that no link or disk has a fault.",
+    "the other name servers are down. This requires that a master is running, that the application does not choose the queue of the send, "
+    "that no process is paused, and that no link or disk has a fault.",
     source=SOME_DOWN,
     kind="eventually",
     mutants=("one_name_server_is_asked",),
@@ -308,9 +317,10 @@ def one_name_server_is_enough(history: History) -> Witnesses:
 
 @clause(
     "P-RT-7",
-    "If two brokers of one broker group both run as the master, the one that became the master later keeps that role. The other master "
-    "stops accepting messages within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active, "
-    "except in other broker groups.",
+    "If two brokers of one broker group in master-slave mode both run as the master, the one that became the master later keeps that "
+    "role. Two masters can exist after an operator has run `trmq ha promote` while the old master was cut off. The older master stops "
+    "accepting messages within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active; pauses "
+    "and faults in other broker groups do not count.",
     source="org.apache.rocketmq.remoting.protocol.DataVersion#stateVersion; ref:design#D7",
     kind="eventually",
     mutants=("replaced_masters_go_on", "a_new_master_looks_like_the_old"),
@@ -336,9 +346,11 @@ def the_older_master_gives_way(history: History) -> Witnesses:
 
 @clause(
     "P-RT-8",
-    "If a master starts while its broker group has no other master, the routes list it after at most 200 s, whichever broker was the "
-    "master before. The 200 s begin again when a name server starts, and after each pause or fault that counts in P-RT-5. This applies to "
-    "each topic that a route had listed at least 65 s before the master's start, unless P-RT-4 excludes that topic.",
+    "In master-slave mode, if a master starts while its broker group has no other master, the routes list it after at most 200 s, "
+    "whichever broker was the master before. The 200 s begin again when a name server starts, and after each pause of a process and each "
+    "fault of a link, a disk or a clock; pauses and faults in other broker groups do not count. This applies to each topic that a route "
+    "had listed at least 65 s before the master's start, unless the topic was deleted in that broker group, or a master has lost its disk "
+    "(P-RT-4 has the exact conditions).",
     source=f"{MANAGER}#registerBroker; ref:design#D7",
     kind="eventually",
     mutants=("masters_give_way_for_good",),

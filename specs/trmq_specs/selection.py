@@ -3,19 +3,20 @@
 A topic has queues on several broker groups. If one master is down, the producer sends to the other masters (ref:articles#sending).
 
 A producer uses the writable queues in turn. After a failed attempt it tries another broker if there is one, and for a while it also starts
-new sends at other brokers. A broker is *bad* if the producer knows that it is unreachable (or slow, if the user has enabled that). If all
-brokers are bad, the producer still tries one of them, because a send without an attempt certainly fails.
+new sends at other brokers. A broker is *bad* if the producer knows that it is unreachable (or slow, if the producer has the option
+`avoid_slow`). If all brokers are bad, the producer still tries one of them, because a send without an attempt certainly fails.
 
-So a producer returns to a failed broker when the only other broker is unreachable. Apache's Java client does the same: `TopicPublishInfo`
-avoids only the broker that failed last, and `MQFaultStrategy` chooses any broker when no other is available or reachable. The history of a
-run does not show a failure to connect as an attempt, but it shows which brokers the producer knows to be bad.
+A producer tries a broker again at which an attempt has failed, if the only other broker is unreachable. Apache's Java client does the same:
+`TopicPublishInfo` avoids only the broker that failed last, and `MQFaultStrategy` chooses any broker when no other is available or
+reachable. The history of a run does not show a failure to connect as an attempt, but it shows which brokers the producer knows to be
+unreachable or slow.
 
 The clauses of this page are also based on the classes `TopicPublishInfo` and `MQFaultStrategy` in the source code of Apache RocketMQ 5.4.0,
 and on the description of Apache's clients in ref:client#3.
 
 **Not promised**:
 
-- A producer may keep sending to a slow broker, unless the user has enabled the avoidance of slow brokers.
+- A producer may keep sending to a slow broker, unless the producer has the option `avoid_slow` (in Java, `sendLatencyFaultEnable`).
 - A send to a machine that has just gone silent may fail, and may first wait until its timeout.
 - Messages may get out of order when the producer changes to another broker.
 - The queues of a topic may get different numbers of messages.
@@ -141,10 +142,13 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
 @clause(
     "P-Q-1",
     "A producer uses the writable queues of a topic in turn. After a failed attempt, it sends the message to another broker, if there is "
-    "one that it does not know to be unreachable (or slow, if the avoidance of slow brokers is enabled). The check of this clause judges "
+    "one that it does not know to be unreachable (or slow, if the producer has the option avoid_slow). The check of this clause judges "
     "that each queue is writable, and which broker gets a retry. A separate test of the queue selection checks that the queues are used "
-    "in turn. Exception: a producer need not change the queue or the broker if the application has chosen the queue. Exception: a "
-    "producer need not change the queue or the broker if it is configured to retry in the same broker group (P-ONCE-3).",
+    "in turn. Exception: a producer need not change the queue or the broker if the application has chosen the queue, directly or with a "
+    "sharding key. Exception: a producer need not change the queue or the broker if it is configured to retry in the same broker group "
+    "(retry_in_group, P-ONCE-3). Exception: a producer need not change the broker group if it repeats a failed attempt at the next master "
+    "of that broker group. Exception: after a failed attempt, a producer makes no further attempt if the broker's refusal is final, or if "
+    "the send has used up its tries or its time (P-Q-4).",
     source=OTHERS,
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
@@ -156,9 +160,11 @@ def another_broker_after_a_failure(history: History) -> Witnesses:
 
 @clause(
     "P-Q-2",
-    "If a producer knows that a broker is unreachable, it does not make the first attempt of a send there while another broker is good. "
-    "The same applies to a slow broker, if the avoidance of slow brokers is enabled. Exception: a send that had to wait before its first "
-    "attempt may go to a broker that is known to be unreachable or slow.",
+    "If a producer knows that a broker is unreachable, it does not make the first attempt of a send there while there is another broker "
+    "that it does not know to be unreachable. If the producer has the option avoid_slow, it treats a slow broker like an unreachable one. "
+    "Exception: a send that had to wait before its first attempt, for example for a connection that then failed, may go to a broker that "
+    "is known to be unreachable or slow. Exception: a producer does not avoid an unreachable or slow broker if the application has chosen "
+    "the queue, directly or with a sharding key.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("bad_ones_first",),
     modes=("masters",),
@@ -175,12 +181,12 @@ def bad_ones_wait(history: History) -> Witnesses:
 
 @clause(
     "P-Q-3",
-    "If one master is stopped or killed, and the master of another broker group is running, the producer's send ends without an error, "
-    "provided that the application does not choose the queue. Exception: a send may fail if, during the send, any node is paused, or has "
-    "a fault of a link or a disk. Exception: a send may fail while any master is silent, which means that its machine has failed, or that "
-    "it has stopped within 35 s after its return from such a failure. A master counts as silent until it starts again, and for at most "
-    "160 s. Exception: if a producer is configured to retry in the same broker group (P-ONCE-3), its send may end with an unknown "
-    "outcome.",
+    "If one master is stopped or killed, and the master of another broker group with queues of the topic is running, the producer's send "
+    "ends without an error, provided that the application does not choose the queue. Exception: a send may fail if, during the send, any "
+    "node is paused, or has a fault of a link or a disk. Exception: a send may fail while any master is silent, which means that its "
+    "machine has failed, or that it has stopped within 35 s after its return from such a failure. A master counts as silent until it "
+    "starts again, and for at most 160 s. Exception: if a producer is configured to retry in the same broker group (retry_in_group, "
+    "P-ONCE-3), its send may end with an unknown outcome: the producer cannot tell whether the message is stored.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),
@@ -215,14 +221,15 @@ def sends_get_through(history: History) -> Witnesses:
 
 @clause(
     "P-Q-4",
-    "Without retry_in_group, trmq's producer tries a send until the message is stored, a broker refuses it finally, 1 + retries tries are "
-    "used, or the timeout ends. With retry_not_ok, only SEND_OK counts as stored. If the application chose the queue, the send has one "
-    "try, or two tries if that queue was removed. A try does not count if it failed because of a change of master, a rate limit or a "
-    "moved queue. To connect, a try may use only its equal share of the remaining time, so that each later try has a share too. The "
-    "producer reports the outcome as unknown if and only if a failed try may have stored the message.",
+    "Without the option retry_in_group, trmq's producer tries a send until the message is stored, a broker gives a final refusal (one "
+    "that no retry can change), the producer has made one try more than its option retries says, or the timeout ends. With the option "
+    "retry_not_ok, only SEND_OK counts as stored. If the application chose the queue, the send has one try, or two tries if that queue "
+    "was removed. A try does not count if it failed because of a change of master, a rate limit, or a static topic's queue that has moved "
+    "to another broker group. The producer divides the send's remaining time equally among the remaining tries, and a try may use only "
+    "its own share to connect. The producer reports the outcome as unknown if and only if a failed try may have stored the message.",
     source="org.apache.rocketmq.client.impl.producer.DefaultMQProducerImpl",
     mutants=("a_rate_limit_uses_up_a_try",),
-    upstream="each try counts",
+    upstream="each try of a send counts against the limit of retries",
     visible="client",
 )
 def a_send_has_its_tries(history: History) -> Witnesses:
@@ -244,14 +251,14 @@ def a_send_has_its_tries(history: History) -> Witnesses:
 
 @clause(
     "P-Q-5",
-    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be "
-    "slow. If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that "
-    "this send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. The check "
-    "of this clause judges the order of preference, given what the producer knows about each broker. Separate tests of sends to silent "
+    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be slow. "
+    "If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that this "
+    "send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. The check of "
+    "this clause judges the order of preference, given what the producer knows about each broker. Separate tests of sends to silent "
     "masters check when a tried broker counts as untried. Exception: the producer's order of preference among brokers does not apply if "
-    "the application has chosen the queue. Exception: the order of preference does not apply to a repeated try that waits for the next "
-    "master of its broker group, or to a retry with retry_in_group. Exception: the order of preference does not apply if the client's "
-    "send window (its limit of sends in flight) for the chosen broker is full.",
+    "the application has chosen the queue. Exception: the producer's order of preference among brokers does not apply to a repeated try "
+    "that waits for the next master of its broker group, or to a retry with the option retry_in_group. Exception: the producer's order of "
+    "preference among brokers does not apply if the client's send window (its limit of sends in flight) for the chosen broker is full.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("a_timeout_is_forgotten",),
     upstream="avoids only the broker that failed last",

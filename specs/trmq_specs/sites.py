@@ -2,27 +2,33 @@
 
 Of the faults in the four articles about RocketMQ on which this specification is based, the worst destroys one machine
 (ref:articles#deployment-modes). A broker group in Raft mode can also survive the loss of its *site*, which means its data centre. For that
-it has *standbys*: brokers that copy the commit log but do not vote. With a *switch*, an operator makes other brokers the voters. A
-*planned* switch needs a running master. A *forced* switch needs only the new voters, and begins a new *generation*. The generation is a
-number that is stored in the high part of each later epoch number. After a forced switch, a *resend* sends those messages again that only
-the old brokers had.
+it has *standbys*: brokers that copy the commit log but do not vote. With a *switch* (`trmq ha switch`), an operator makes other brokers the
+voters. A *planned* switch needs a running master. A *forced* switch (`trmq ha switch --force`) needs only the new voters, and begins a new
+*generation*. The generation is a number that is stored in the high part of each later epoch number. After a forced switch, an operator runs
+`trmq ha resend`, which sends the messages that only the old brokers have to the new master.
 
 A broker group is *settled* when all its brokers run and have the same list of voters, the same generation and the same log, one broker is
-the master, and no switch is unfinished. Apart from forced switches, the clauses require that the group survives its faults. The page
-`elections` lists the faults that a group survives.
+the master, and no switch (a change of the voters with `trmq ha switch`) is unfinished. Apart from forced switches, the clauses of this page
+require that the group survives its faults. The page `elections` lists the faults that a group survives.
 
 **Not promised**:
 
-- While a site and its own clients are cut off from the other site, the brokers of the cut-off site may go on acknowledging sends. After a
-  forced switch to the other site, only a resend brings these messages back.
-- If operators force two switches, the earlier switch may win, if the operator of the later switch reached no server that knew of the
-  earlier switch.
-- If a site is lost in the middle of a planned switch, the broker group may have no master. The operator may then have to force a switch.
+- While a site and its own clients are cut off from the other site, the brokers of the cut-off site may go on acknowledging sends. If an
+  operator then makes the other site's brokers the voters with `trmq ha switch --force`, these messages come back only when an operator runs
+  `trmq ha resend`.
+- If operators force two switches of the voters (`trmq ha switch --force`), the earlier switch may win, if the operator of the later switch
+  reached no server that knew of the earlier switch.
+- If a site is lost in the middle of a planned switch of the voters (`trmq ha switch`), the broker group may have no master. The operator
+  may then have to run `trmq ha switch --force`.
 - A message may be lost if every data directory that had it is destroyed.
-- A message that a resend brings back after a forced switch may be out of order, may have another offset, and may arrive more than once.
-- After a forced switch, consumers may get many messages again. Apache's broadcasting consumers get all stored messages again.
-- A resend after a forced switch brings back messages. It is not promised to bring back changes of users, permissions, topics or settings.
-- After a forced switch, a proxy or a client may keep using the former master until a name server has told it of the switch.
+- A message that an operator brings back with `trmq ha resend` after a forced switch of the voters may be out of order, may have another
+  offset, and may arrive more than once.
+- After a forced switch of the voters (`trmq ha switch --force`), consumers may get many messages again. Apache's broadcasting consumers get
+  all stored messages again.
+- After a forced switch of the voters, an operator can bring back lost messages with `trmq ha resend`. That command is not promised to bring
+  back changes of users, permissions, topics or settings.
+- After a forced switch of the voters (`trmq ha switch --force`), a proxy or a client may keep using the former master until a name server
+  has told it of the switch.
 """
 
 from __future__ import annotations
@@ -124,7 +130,8 @@ class ConsentSought(FeatureEvent):
 
 @dataclass
 class Period:
-    """Model: the switches that operators have requested since the broker group was last settled, with these `voters`."""
+    """Model: the voters that a broker group had when it was last settled (it had a master, and all brokers had the same voters and log),
+    and the changes of the voters that operators have requested since with `trmq ha switch`."""
 
     voters: frozenset[str] = frozenset()
     named: frozenset[str] = frozenset()  # each broker that a switch has named as a voter
@@ -167,8 +174,8 @@ def acks(history: History) -> list[tuple[SendAcknowledged, Period]]:
 @clause(
     "P-SITE-1",
     "A standby (a broker that copies the log but does not vote) does not count for the acknowledgement of a send, is not elected, and "
-    "appears in no route. This lasts until an operator makes the standby a voter in a switch. While only standbys are slow, dead or cut "
-    f"off, the master acknowledges a send within {QUICK_S:g} s.",
+    "appears in no route. This lasts until an operator makes the standby a voter with `trmq ha switch`. While only standbys are slow, "
+    f"dead or cut off, the master acknowledges a send within {QUICK_S:g} s.",
     source="ref:ha-semantics#P-RAFT-4",
     upstream=NO_SITES,
     modes=VOTE,
@@ -192,11 +199,12 @@ def a_standby_only_copies(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-2",
-    "In a planned switch (a change of the voters through a running master), each acknowledged message keeps its queue offset and its log "
-    "offset. Once a master has confirmed the switch, the switch finishes without an operator, whichever brokers crash. At most "
-    f"{SETTLES_S:g} s after the last fault, the group is settled: it has a master, and all brokers have the same log and the new list of "
-    "voters. Exception: the broker group need not end up with the list of voters of a planned switch if a later switch replaces that "
-    "list. Exception: if an operator forces a switch before the broker group is settled after a planned switch, P-SITE-3 applies instead.",
+    "In a planned switch (an operator changes the voters with `trmq ha switch`, while a master runs), each acknowledged message keeps its "
+    "queue offset and its log offset. Once a master has confirmed the switch, the switch finishes without an operator, whichever brokers "
+    f"crash. At most {SETTLES_S:g} s after the last fault, the broker group is settled: it has a master, and all brokers have the same "
+    "log and the new list of voters. Exception: the broker group need not end up with the voters that an operator has requested with "
+    "`trmq ha switch`, if a later run of that command requests other voters. Exception: if an operator runs `trmq ha switch --force` "
+    "before a planned switch of the voters has finished and all brokers have the same log, P-SITE-3 applies instead.",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-9",
     upstream=NO_SITES,
     kind="eventually",
@@ -214,14 +222,18 @@ def a_planned_switch_finishes(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-3",
-    "After a forced switch (a change of the voters without a master), each acknowledged message either keeps its offsets, or can be "
-    "brought back by a resend. The operator who forces the switch is told the moment from which messages may be lost. A message that does "
-    "not keep its offsets is not older than that moment, and a resend brings it back when all old brokers have rejoined. If several "
-    "switches are forced before the group is settled again, the earliest of their moments counts. A consumer group gets each message that "
-    "the new master has, if the consumer group returns within fileReservedTime, and before retention has deleted the log beyond the point "
-    "of the switch. Exception: a message need not come back after a forced switch if retention or a full disk has deleted it. Exception: "
-    "a message need not come back after a forced switch if the resend (which sends again what only the old brokers had) refuses the "
-    "message and gives a reason.",
+    "After a forced switch (an operator changes the voters without a master, with `trmq ha switch --force`), each acknowledged message "
+    "either keeps its queue offset and its log offset, or an operator can bring it back with `trmq ha resend`. That command sends the "
+    "messages that only the old brokers have to the new master. The operator who forces the switch is told the moment from which messages "
+    "may be lost. A message that does not keep these two offsets is not older than that moment, and `trmq ha resend` brings it back when "
+    "all old brokers have rejoined. If several switches are forced before the broker group is settled again (it has a master, and all "
+    "brokers have the same voters and log), the earliest of their moments counts. A consumer group gets each message that the new master "
+    "has, if the consumer group returns within fileReservedTime, and before retention has deleted the log beyond the point of the switch. "
+    "Exception: a message need not come back after a forced switch of the voters if retention or a full disk has deleted it, or if every "
+    "data directory that had it is destroyed. Exception: a message need not come back after a forced switch of the voters if `trmq ha "
+    "resend` refuses the message and gives a reason. Exception: messages that are older than the moment that `trmq ha switch --force` "
+    "prints may be lost too, if the command warns that the log of a new voter lacks the oldest messages. If the command cannot determine "
+    "such a moment, it warns that messages of any age may be lost.",
     source="ref:articles#consuming",
     upstream=NO_SITES,
     kind="eventually",
@@ -250,10 +262,11 @@ def a_forced_switch_loses_only_what_it_tells(history: History) -> Witnesses:
 
 @clause(
     "P-SITE-4",
-    "Each epoch has one master, even if two operators force switches to different lists of voters. Each forced switch begins a new "
-    f"generation of the broker group. At most {SETTLES_S:g} s after the last fault, the group is settled in the highest generation: it has "
-    "a master, and all brokers have the same voters and the same log. If a name server knows a generation, its routes list no master of "
-    "an earlier generation.",
+    "Each epoch (the period that one election begins) has one master, even if two operators force different lists of voters with `trmq ha "
+    "switch --force`. Each forced switch begins a new generation of the broker group. The generation is a number that tells the new "
+    f"voters from the brokers that the switch has replaced. At most {SETTLES_S:g} s after the last fault, the broker group is settled in "
+    "the highest generation: it has a master, and all brokers have the same voters and the same log. If a name server knows a generation, "
+    "its routes list no master of an earlier generation.",
     source="ref:ha-semantics#P-RAFT-1, #P-FENCE-1",
     upstream=NO_SITES,
     kind="eventually",
@@ -277,10 +290,11 @@ def former_voters_are_fenced(history: History) -> Witnesses:
 @clause(
     "P-SITE-5",
     "If a majority of the voters restarts with empty data directories, the brokers report this, and elect no master until an operator "
-    "forces a list of voters. This requires that the group was settled before (it had a master, and all brokers had the same voters and "
-    "log), and that one voter or standby still has its data.",
+    "forces a list of voters with `trmq ha switch --force`. This requires that the broker group was settled before its voters lost their "
+    "data (it had a master, and all brokers had the same voters and log), and that one voter or standby (a broker that copies the log but "
+    "does not vote) still has its data.",
     source="ref:ha-semantics#P-RAFT-4",
-    upstream="empty voters elect one of themselves",
+    upstream="voters with empty data directories elect one of themselves",
     modes=VOTE,
     faults=("disk",),
     mutants=("an_empty_majority_needs_no_consent", "empty_voters_ask_no_standby"),

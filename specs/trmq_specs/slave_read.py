@@ -4,10 +4,11 @@ If the master is down or busy, a consumer switches to the slave automatically (r
 (ref:articles#roles). Consumers also use the slave when they lag by more than a threshold, and a switch does not interrupt consumption
 (ref:articles#slave-reads).
 
-A slave therefore answers pulls from its copy of the commit log (`slaveReadEnable` is true in trmq). The master redirects a lagging consumer
-to the slave, and the slave redirects the consumer back when it has caught up. If the master is dead, the consumer switches to the slave by
-itself, and returns to the master later. For this, the slave also has the master's metadata: topics, consumer groups, consumer offsets and
-the progress of delayed messages. The slave copies a snapshot of each, and then gets the changes through the commit log.
+A slave answers pulls from its copy of the commit log (`slaveReadEnable` is true by default in trmq). The master redirects a lagging
+consumer to the slave, and the slave redirects the consumer back when it has caught up. If the master is dead, the consumer switches to the
+slave by itself, and returns to the master later. For this, the slave also has the master's metadata: topics, consumer groups, consumer
+offsets and the progress of delayed messages. The slave copies a snapshot of this metadata, and then gets the changes through the commit
+log.
 
 The clauses of this page are also based on the classes `PullMessageProcessor` and `SlaveSynchronize` in the source code of Apache RocketMQ
 5.4.0, and on the description of Apache RocketMQ in ref:ha#3.
@@ -86,7 +87,7 @@ class Place:
 @clause(
     "P-SLV-1",
     "The records that a slave gives to consumers equal the master's records byte for byte, and the slave never announces more messages "
-    "than it has. This is true from the moment at which the slave first connects to a master after its start.",
+    "than it has in its answer to a pull. This is true from the moment at which the slave first connects to a master after its start.",
     source=READ_ONLY,
     mutants=("slave_serves_other_bytes",),
     upstream="broken where the logs differ (P-HA-1)",
@@ -118,7 +119,9 @@ def slaves_serve_the_masters_bytes(history: History) -> Witnesses:
 @clause(
     "P-SLV-2",
     "If a consumer lags so far that its messages are no longer in the master's memory, the master redirects it to a connected slave. Once "
-    "the consumer has caught up, the slave redirects it back to the master.",
+    "the consumer has caught up, the slave redirects it back to the master. Exception: the master redirects no consumer to a slave if "
+    "slaveReadEnable is false. Exception: the master does not redirect the consumers of a consumer group that has a rate limit or is "
+    "paused.",
     source=SWITCHED,
     kind="eventually",
     mutants=("nobody_is_suggested", "slave_keeps_consumers"),
@@ -161,7 +164,8 @@ def slaves_refuse_writes(history: History) -> Witnesses:
 @clause(
     "P-SLV-4",
     "If a consumer group switches from the master to a slave and back, it still gets every message: the offsets that it receives have no "
-    "gap.",
+    "gap. Exception: a consumer group skips the messages that its filter rejects, that retention has deleted, or that the broker hides "
+    "because their topic was purged or has a shorter retention time. It also skips messages if its offset is reset to a later position.",
     source=SWITCHED,
     mutants=("switch_skips",),
     modes=PAIRS,
@@ -176,8 +180,10 @@ def switching_skips_nothing(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-5",
-    "A slave never tells a consumer to continue at another offset. If a consumer pulls messages that the slave lacks, the consumer asks "
-    "the master or waits.",
+    "A slave never corrects a consumer's offset. If a consumer pulls messages that the slave lacks, the slave does not tell it to "
+    "continue at another offset, and the consumer asks the master or waits. Exception: a slave without a master lets a consumer continue "
+    "at the queue's first visible message, if the master had hidden the earlier messages because their topic was purged or its own "
+    "retention time was over.",
     source="org.apache.rocketmq.store.DefaultMessageStore#nextOffsetCorrection",
     mutants=("slave_corrects_offsets",),
     modes=PAIRS,
@@ -196,10 +202,13 @@ def slaves_do_not_correct(history: History) -> Witnesses:
 
 @clause(
     "P-SLV-6",
-    "If the master is dead, a consumer gets messages from the slave within 31 s: one refresh of its route (clients refresh every 30 s) "
-    "plus 1 s. If the slave has no new messages, its empty answer may take 15 s more. This requires that the slave is neither stopped "
-    "nor paused during the time that the consumer has to switch from the dead master to the slave. This requires also that the consumer "
-    "has read from the dead master's broker group before, and has released no queue's lock in that broker group since that read.",
+    "If the master of a broker group in master-slave mode is dead, a consumer gets messages from the slave within 31 s: one refresh of "
+    "its route (clients refresh every 30 s) plus 1 s. If the slave has no new messages, its empty answer may take 15 s more. This "
+    "requires that the slave serves pulls (slaveReadEnable, which is on by default), and is neither stopped nor paused during the time "
+    "that the consumer has to switch from the dead master to the slave. This requires also that the consumer has read from the dead "
+    "master's broker group before, and has released no queue's lock in that broker group since that read. Exception: if a master dies "
+    "without closing its connections, Apache's consumers and the proxy may need up to 20 s more to switch to the slave, because the name "
+    "servers list the dead master for that long.",
     source=SWITCHED,
     kind="eventually",
     mutants=("slave_refuses_pulls",),
@@ -251,12 +260,13 @@ def consumers_go_on(history: History) -> Witnesses:
 
 @clause(
     "P-META-1",
-    "A slave shows each change of its master's metadata (topics, consumer groups, offsets) shortly after it has copied the log that "
-    "contains the change. The master has 2 s to write the change into its log, and the slave has 2 s to show the change after it has "
-    "copied that part of the log. This is true even if the master has died or the slave has restarted since, as long as the slave has "
-    "that part of the log. If the slave lacks that part, and the master is running, the slave shows the change within 65 s after the "
-    "change or after its own start, whichever is later. The limit of 65 s does not apply if the master or the slave has had a fault or a "
-    "pause by then.",
+    "A slave shows each change of its master's metadata (topics, consumer groups, offsets) in its answers to clients shortly after it has "
+    "copied the log that contains the change. The master has 2 s to write the change into its log, and the slave has 2 s to show the "
+    "change after it has copied that part of the log. This is true even if the master has died or the slave has restarted since, as long "
+    "as the slave has that part of the log. If the slave lacks that part, and the master is running, the slave shows the change within 65 "
+    "s after the change or after its own start, whichever is later. The limit of 65 s does not apply if the master or the slave has had a "
+    "fault or a pause by then. Exception: if the master is Apache's broker or runs an earlier release of trmq, its log does not contain "
+    "the changes of its metadata, and the slave can copy these changes only while that master is running.",
     source=SYNC,
     kind="eventually",
     upstream="broken: a slave only copies the whole metadata at an interval, and only from a running master",
@@ -302,9 +312,9 @@ def has_snapshot(history: History, slave: BrokerStarted, change: TableChanged, a
 
 @clause(
     "P-META-2",
-    "Once a slave has shown a topic, that topic is never missing from the slave's list of topics, not even for a moment, while the "
-    "master still has the topic. The same is true for consumer groups and for the entries of consumer offsets. This applies from the "
-    "slave's latest start on.",
+    "Once a slave has listed a topic in an answer to a client, that topic is never missing from the slave's list of topics, not even for "
+    "a moment, while the master still has the topic. The same is true for consumer groups and for the entries of consumer offsets. This "
+    "applies from the slave's latest start on.",
     source=SYNC,
     mutants=("table_is_emptied_first",),
     upstream="broken: a slave empties its list of topics and then fills it again",
@@ -331,7 +341,10 @@ def tables_have_no_gap(history: History) -> Witnesses:
 
 @clause(
     "P-META-3",
-    "A deleted topic does not come back by itself, neither after a crash nor when a slave becomes the master.",
+    "A deleted topic does not come back by itself, neither after a crash nor when a slave becomes the master. Exception: with "
+    "autoCreateTopicEnable, which is on by default, a producer's send can create a new topic with the name of the deleted one. Exception: "
+    "in master-slave mode, a deleted topic comes back if an operator makes a slave the master (`trmq ha promote`) that has not yet copied "
+    "the deletion.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
     faults=("kill", "os-crash", "power"),

@@ -1,8 +1,9 @@
 """# Rate limits and pauses
 
-An operator can limit how many messages per second a consumer group receives, or how many a topic accepts. An operator can also pause a
-consumer group. Each broker group counts the messages separately. A consumer of a limited or paused consumer group waits for its messages,
-and gets no error. If a send exceeds a topic's limit, the broker refuses the send and does not store the message.
+An operator can limit how many messages per second a consumer group receives (`trmq group limit`), or how many a topic accepts
+(`trmq topic limit`). An operator can also pause a consumer group (`trmq group pause`). Each broker group counts the messages separately. A
+consumer of a limited or paused consumer group waits for its messages, and gets no error. If a send exceeds a topic's limit, the broker
+refuses the send and does not store the message.
 
 Apache RocketMQ has neither these rate limits nor a pause of a consumer group. A limited or paused consumer waits in the same way as in
 Apache's long polling, which is described in ref:client#4, and in ref:features#3.5.
@@ -120,11 +121,15 @@ def received(history: History) -> Iterator[LimitedReceived]:
 
 @clause(
     "P-RATE-1",
-    "A consumer group with a rate limit receives at most 110% of that rate from one broker group. This holds for pull and pop "
-    "consumption, and also after a restart or a failover. Exception: a consumer group may receive one burst on top of its rate limit, "
-    "with as many messages as the limit allows in 2 s. It may receive one more burst of this size each time a broker of the broker group "
-    "restarts or becomes the master. Exception: a consumer group may later use a part of its rate that it did not use before, but only "
-    "during a fault, for 45 s after a fault, and for 45 s after a broker of the broker group restarts or becomes the master.",
+    "A consumer group with a rate limit (set with `trmq group limit`) receives at most 110% of that rate from one broker group. This "
+    "holds for pull and pop consumption, and also after a restart or a failover. Exception: a consumer group may receive one burst on top "
+    "of its rate limit, with as many messages as the limit allows in 2 s. It may receive one more burst of this size each time a broker "
+    "of the broker group restarts or becomes the master. Exception: a consumer group may later use a part of its rate that it did not use "
+    "before, but only during a fault, for 45 s after a fault, and for 45 s after a broker of the broker group restarts or becomes the "
+    "master. Exception: a consumer group may exceed its rate limit while some of its consumers read from the master and others from a "
+    "slave, in three cases: that slave cannot reach the master; one of these brokers is Apache's or runs trmq 0.4.0; or one message from "
+    "each of these brokers uses up more than five seconds of the limit. Exception: a slave applies a consumer group's rate limit only "
+    "after it has copied that limit from its master, and a slave that is Apache's broker applies no limit.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no rate limits for a topic or a consumer group",
@@ -139,7 +144,9 @@ def at_most_the_rate(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-2",
-    "No broker delivers a message to a paused consumer group, not even after a restart or a failover.",
+    "No broker delivers a message to a consumer group that an operator has paused with `trmq group pause`, not even after a restart or a "
+    "failover. Exception: a slave may deliver messages to a paused consumer group until it has copied the pause from its master, and a "
+    "slave that is Apache's broker ignores the pause.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="cannot pause a consumer group",
@@ -155,11 +162,14 @@ def nothing_while_paused(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-3",
-    "A broker group accepts no send to a topic with a rate limit while the topic's sends at that broker group exceed 110% of that rate. "
-    "Each message of a batch counts. The exceptions of P-RATE-1 for bursts and for an unused part of the rate apply here too. Exception: "
-    "after a batch with more messages than the topic's rate limit allows in one second, the broker still accepts single messages at half "
-    "the rate until enough time has passed to make up for the batch. These single messages count against the limit too, and so extend "
-    "that time.",
+    "A broker group accepts no send to a topic with a rate limit (set with `trmq topic limit`) while the topic's sends at that broker "
+    "group exceed 110% of that rate. Each message of a batch counts. Exception: a topic may accept a burst on top of its rate limit, and "
+    "another burst each time a broker of the broker group restarts or becomes the master. During a fault, and shortly after a fault, a "
+    "restart or a failover, the topic may also use a part of its rate that it did not use before. P-RATE-1 gives the sizes and times. "
+    "Exception: after a batch with more messages than the topic's rate limit allows in one second, the broker still accepts single "
+    "messages at half the rate until enough time has passed to make up for the batch. These single messages count against the limit too, "
+    "and so extend that time. Exception: a topic's rate limit does not apply to replies in request-reply, to sends to a retry topic, or "
+    "to the messages that a drain of a broker group moves.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
     upstream="has no rate limits for a topic or a consumer group",
@@ -182,8 +192,8 @@ def sends_within_the_rate(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-4",
-    "A consumer group that has a rate limit and a backlog receives at least 90% of that rate, once the faults have ended and the group is "
-    "not paused any more.",
+    "A consumer group that has a rate limit and a backlog receives at least 90% of that rate, once the faults have ended and the consumer "
+    "group is not paused any more. This requires that the consumers of the group can handle messages as fast as its rate limit allows.",
     source=SOURCE,
     kind="eventually",
     mutants=("a_turn_waits_for_the_deadline",),

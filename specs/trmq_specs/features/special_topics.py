@@ -1,9 +1,10 @@
 """# Static and batch topics
 
-In an ordinary topic, a queue offset counts the records of one queue at one broker group. In static topics and batch topics, it does not. A
-queue of a *static topic* can move from one broker group to another (a *remapping*), so the queue is a chain of parts that different broker
-groups store. A *batch topic* stores several messages in one record. A consumer must not notice either difference. It receives each message
-at the offset that the broker reported to the producer, and its committed offset stays valid wherever in the queue it points.
+In an ordinary topic, a queue offset counts the records of one queue at one broker group. In static topics and batch topics, a queue offset
+has another meaning. A queue of a *static topic* can move from one broker group to another (a *remapping*, which an operator starts with
+`mqadmin remappingStaticTopic`), so the queue is a chain of parts that different broker groups store. A *batch topic* stores several
+messages in one record. A consumer must not notice either difference. It receives each message at the offset that the broker reported to the
+producer, and its committed offset stays valid wherever in the queue it points.
 
 The clauses of this page are based on `TopicQueueMappingManager`, `MQAdminUtils#remappingStaticTopic` and `BatchConsumeQueue` in Apache
 RocketMQ's source code, and on the description of Apache RocketMQ in ref:features#6.
@@ -14,8 +15,8 @@ RocketMQ's source code, and on the description of Apache RocketMQ in ref:feature
   broker group). The answer may contain the offset -1.
 - Consumers may receive a message more than once around the time of a fault, or of a remapping (the move of a static topic's queue to
   another broker group).
-- The clauses of this page promise nothing after an operator has promoted a slave to master, if that slave had not copied a finished step of
-  a remapping (the move of a static topic's queue to another broker group).
+- The clauses of this page promise nothing after an operator has made a slave the master with `trmq ha promote`, if that slave had not
+  copied a finished step of a remapping (the move of a static topic's queue to another broker group).
 """
 
 from __future__ import annotations
@@ -83,7 +84,10 @@ class Places:
 @clause(
     "P-SPT-1",
     "A consumer group receives every acknowledged message of a static topic or a batch topic that matches the group's filter, within 60 s "
-    "after the last fault.",
+    "after the last fault. A queue of a static topic can move between broker groups, and a batch topic stores several messages in one "
+    "record. Exception: a consumer group need not receive a message that retention has deleted, or of which faults have destroyed every "
+    "copy (P-LOSS-1). Exception: the promise does not apply after an operator has made a slave the master with `trmq ha promote`, if that "
+    "slave had not copied a finished step of the move of a static topic's queue to another broker group.",
     source=SPECIAL,
     kind="eventually",
     mutants=("a_part_ends_one_message_early", "a_batch_has_the_tag_of_its_record"),
@@ -99,8 +103,9 @@ def every_message(history: History) -> Witnesses:
 @clause(
     "P-SPT-2",
     "If a consumer group receives a message of a static topic or a batch topic, it receives the message in the queue and at the offset "
-    "that the broker reported in its answer to the send. Exception: the promise does not apply if the answer to the send contained no "
-    "offset, as can happen while a static topic's queue moves to another broker group (a remapping).",
+    "that the broker reported in its answer to the send. A queue of a static topic can move between broker groups, and a batch topic "
+    "stores several messages in one record. Exception: the promise does not apply if the answer to the send contained no offset, as can "
+    "happen while a static topic's queue moves to another broker group (a remapping).",
     source=SPECIAL,
     mutants=("a_send_names_the_physical_offset",),
     modes=FEATURE_MODES,
@@ -116,7 +121,8 @@ def at_the_told_place(history: History) -> Witnesses:
 @clause(
     "P-SPT-3",
     "If a consumer group has consumed static topics and batch topics to their ends, and its consumer has shut down cleanly, the group "
-    "receives no message a second time when a consumer starts again.",
+    "receives no message a second time when a consumer starts again. A queue of a static topic can move between broker groups, and a "
+    "batch topic stores several messages in one record.",
     source=SPECIAL,
     mutants=("the_oldest_part_has_the_groups_offset",),
     modes=FEATURE_MODES,

@@ -1,13 +1,13 @@
 """# Scheduled messages (timers)
 
-A producer can give a message any delay, or any delivery time. The broker stores this *scheduled message* (Apache also calls it a timer
-message) at once, and consumers receive it when its time has come. Until one second before that time, the producer can *recall* (cancel) the
-message.
+A producer can give a message any delay or any delivery time, up to `timerMaxDelaySec` (three days by default) ahead. The broker stores this
+*scheduled message* (Apache also calls it a timer message) at once, and consumers receive it when its time has come. Until one second before
+that time, the producer can *recall* (cancel) the message.
 
-On this page, a *term* is a period during which one broker process is the master without a break. A broker group measures time with a clock
-of its own, and the next master continues that clock. In a broker group with several brokers, setting a machine's wall clock shortens no
-delay. But if the group has only one broker, that broker cannot tell a wall clock that was set forward from a pause of its machine, and
-counts the jump as time that has passed.
+In the checks of this page, a *term* is a period during which one broker process is the master without a break. A broker group measures time
+with a clock of its own, and the next master continues that clock. In a broker group with several brokers, setting a machine's wall clock
+shortens no delay of a scheduled message. But if the group has only one broker, that broker cannot tell a wall clock that was set forward
+from a pause of its machine, and counts the jump as time that has passed.
 
 The clauses of this page are based on the description of Apache RocketMQ's scheduled messages in ref:features#2.1 to #2.4.
 
@@ -143,9 +143,10 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
     "P-TMR-1",
     "No consumer receives a scheduled message before its delivery time. Exception: a scheduled message may arrive early if two things are "
     "true. First, while the message waited, the master changed or restarted and a machine of the broker group rebooted. Second, most wall "
-    "clocks of that group were wrong, either in the 35 s up to the send, or after that reboot and before the group had run for 125 s "
-    "without a fault. Exception: a scheduled message may arrive early if its broker group has only one broker, and that broker's wall "
-    "clock was set while the message waited, or in the 35 s before the send.",
+    "clocks of that broker group were wrong, either in the 35 s up to the send, or after that reboot and before the group had run for 125 "
+    "s without a fault. Exception: a scheduled message may arrive early if its broker group has only one broker, and that broker's wall "
+    "clock was set while the message waited, or in the 35 s before the send. Exception: a new broker group of two brokers starts with the "
+    "time of its master's wall clock. If that clock is ahead, a scheduled message may arrive early.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
@@ -164,7 +165,7 @@ def never_early(history: History) -> Witnesses:
     "P-TMR-2",
     "If there are no faults, a waiting consumer receives a scheduled message within half a second after its delivery time. Exception: the "
     "delivery of a scheduled message may take one second more if the message was sent within 95 s after most wall clocks of a broker "
-    "group were wrong.",
+    "group were wrong. Exception: a scheduled message may arrive later if its consumer group is paused or has a rate limit.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,
@@ -183,7 +184,9 @@ def punctual(history: History) -> Witnesses:
 @clause(
     "P-TMR-3",
     "Every acknowledged scheduled message is delivered, even after crashes and failovers, unless its producer has tried to recall "
-    "(cancel) it.",
+    "(cancel) it. Exception: a scheduled message is not delivered if an operator has deleted its topic, or if faults have destroyed every "
+    "copy of it (P-LOSS-1). Exception: a scheduled message that is not yet due may be deleted if its master refuses sends because of a "
+    "full disk, and for one minute cannot copy the message out of an old file of the commit log.",
     source=RESTART,
     kind="eventually",
     modes=FEATURE_MODES,
@@ -214,8 +217,8 @@ def recalled_stays_away(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-5",
-    "The broker copies each scheduled message to its topic once, when the message is due. Each time the master changes or restarts, at "
-    "most the last batch of these copies is written a second time.",
+    "The broker copies each scheduled message to its topic once, when the message is due. The broker writes these copies in batches. Each "
+    "time the master changes or restarts, at most the last batch is written a second time.",
     source=RESTART,
     modes=FEATURE_MODES,
     mutants=("timer_progress_is_forgotten",),
@@ -239,7 +242,7 @@ def delivered_once(history: History) -> Witnesses:
     "P-TMR-6",
     "The number of pending scheduled messages that a master reports includes each acknowledged scheduled message that is not yet due, "
     "unless its producer has tried to recall (cancel) it. This holds once the master has finished counting these messages, and as long as "
-    "no wall clock has been wrong.",
+    "no wall clock of its broker group has been wrong.",
     source=RESTART,
     modes=("single", "async-pair"),
     mutants=("the_census_lacks_a_block_of_timers",),

@@ -1,9 +1,10 @@
 """# Retention of one topic
 
 All topics of a broker share one commit log, so a file of the commit log expires for all topics together. A topic may also have a retention
-rule of its own. The rule can set a retention time (`reserve.time`), and can list consumer groups that must have read a message before it is
-removed (`reserve.until.read`). Under such a rule, the broker keeps files that would otherwise expire, and hides the topic's messages whose
-retention time is over. A *purge* hides all messages that a topic has at that moment. Neither a rule nor a purge changes the offset of any
+rule of its own, which an operator sets with `trmq topic create --keep` or `--until-read`. The rule can set a retention time
+(`reserve.time`), and can list consumer groups that must have read a message before it is removed (`reserve.until.read`). Under such a rule,
+the broker keeps files that would otherwise expire, and hides the topic's messages whose retention time is over. With a *purge*
+(`trmq topic purge`), an operator hides all messages that a topic has at that moment. Neither a rule nor a purge changes the offset of any
 other message.
 
 The clauses of this page are based on the class `TopicAttributes` in Apache RocketMQ's source code, and on the description of Apache
@@ -12,11 +13,11 @@ RocketMQ in ref:features#6. Apache's broker applies `reserve.time` only in its t
 **Not promised**:
 
 - When the master's disk is too full, a message may be deleted in spite of its topic's retention rule.
-- trmq does not promise to hide an expired message at an exact time. The master looks for expired messages at intervals of five minutes to
-  an hour, and when the topic's rule changes.
+- trmq does not promise to hide a message at the exact moment at which its topic's own retention time is over. The master looks for expired
+  messages at intervals of five minutes to an hour, and when the topic's rule changes.
 - A slave may still serve expired or purged messages until it has learned that its master hides them. An old master that does not know that
   it has been replaced may still serve them too.
-- If the broker did not answer the purge of a topic with success, the purge may or may not have hidden messages.
+- If an operator runs `trmq topic purge`, and the broker does not answer with success, the topic's messages may or may not be hidden.
 """
 
 from __future__ import annotations
@@ -164,10 +165,11 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
 
 @clause(
     "P-KEEP-1",
-    "As long as the disk has free space, a message stays readable until the consumer groups in its topic's reserve.until.read have read "
-    "it, unless the topic is purged. Exception: after a fault, a broker may leave a message out of its answers until the broker group has "
-    "settled (it is complete again, and has had no fault for the topic's retention time). Even then, the first offset of the queue is not "
-    "beyond the message.",
+    "As long as the disk is not too full (usage above diskSpaceCleanForciblyRatio), a message stays readable until the consumer groups in "
+    "its topic's attribute reserve.until.read have read it, unless an operator deletes the topic or purges it (`trmq topic purge`). "
+    "Exception: after a fault, a broker may leave a message out of its answers until the broker group has settled (all its brokers are "
+    "back, and it has had no fault for the topic's retention time). Even during that time, the first offset that the broker reports for "
+    "the queue is not beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
     upstream="has no topic attribute reserve.until.read",
@@ -183,10 +185,11 @@ def unread_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-2",
-    "As long as the disk has free space, a message stays readable for its topic's retention time, unless the message's send began before "
-    "a purge of that topic ended. Exception: after a fault, a broker may leave a message out of its answers until the broker group has "
-    "settled (it is complete again, and has had no fault for the topic's retention time). Even then, the first offset of the queue is not "
-    "beyond the message.",
+    "As long as the disk is not too full (usage above diskSpaceCleanForciblyRatio), a message stays readable for its topic's retention "
+    "time (the attribute reserve.time), unless an operator deletes the topic or purges it (`trmq topic purge`). A purge can hide only the "
+    "messages whose send began before the purge ended. Exception: after a fault, a broker may leave a message out of its answers until "
+    "the broker group has settled (all its brokers are back, and it has had no fault for the topic's retention time). Even during that "
+    "time, the first offset that the broker reports for the queue is not beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
     upstream="has a retention time for one topic only with the tiered store",
@@ -202,8 +205,13 @@ def young_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-3",
-    "After the broker has confirmed the purge of a topic, no pull and no query by key returns a message of that topic that was "
-    "acknowledged before the purge. This also holds after a failover.",
+    "After an operator has run `trmq topic purge`, and the broker has confirmed the purge, no pull and no query by message key returns a "
+    "message of the purged topic that was acknowledged before the purge. This also holds after a failover. Exception: a purge does not "
+    "hide the delayed messages, scheduled messages and open transactions that are still waiting. They arrive in the topic later. "
+    "Exception: a slave may still return purged messages until it has learned of the purge, and so may an old master that does not know "
+    "that it has been replaced. An ASYNC_MASTER confirms a purge without a slave that is down, so the purged messages can come back if an "
+    "operator makes that slave the master. Exception: a slave that is Apache's broker, or runs an earlier release of trmq, still returns "
+    "purged messages.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_a_purge", "a_query_finds_hidden_messages"),
     upstream="cannot purge a topic",
@@ -222,7 +230,8 @@ def purged_is_gone(history: History) -> Witnesses:
     "If a message has expired (the broker has hidden it because its topic's retention time was over) while no broker of its broker group "
     "was missing, the message is never delivered again. This also holds for a slave, and after a failover. Exception: if the master had "
     "deleted an expired message's commit log file before the topic got its first retention rule, a slave may still return the message "
-    "until it deletes its own copy of that file.",
+    "until it deletes its own copy of that file. Exception: a slave that is Apache's broker, or runs an earlier release of trmq, does not "
+    "follow a topic's retention rule, and still returns expired messages.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_an_expiry",),
     upstream="has a retention time for one topic only with the tiered store",
@@ -241,11 +250,13 @@ def expired_is_gone(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-5",
-    "Ten seconds after a topic is given a retention time, the brokers hide the topic's messages that were already older than that "
-    "retention time. This holds if the topic lists no consumer groups in reserve.until.read, and no broker of the broker group is "
-    "missing. After a clock is set back, the store times of new messages stop advancing for a while. So a message may count as one minute "
-    "younger than it is, if most wall clocks of its broker group were wrong in the 95 s up to its send. For a slave, the exception of "
-    "P-KEEP-4 applies here too.",
+    "Ten seconds (the default of cleanResourceInterval) after an operator gives a topic its own retention time with `trmq topic create "
+    "--keep`, the brokers hide the topic's messages that were already older than that retention time. This holds if the topic lists no "
+    "consumer groups in reserve.until.read, and no broker of the broker group is missing. After a clock is set back, the store times of "
+    "new messages stop advancing for a while. So a message may count as one minute younger than it is, if most wall clocks of its broker "
+    "group were wrong in the 95 s up to its send. Exception: a slave may still return a message that is older than its topic's retention "
+    "time, if the master had deleted the message's commit log file before the topic got its first retention rule, or if the slave is "
+    "Apache's broker or runs an earlier release of trmq (P-KEEP-4).",
     source=ATTRIBUTES,
     kind="eventually",
     mutants=("a_new_time_waits_for_the_next_step",),

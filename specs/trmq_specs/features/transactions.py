@@ -13,17 +13,17 @@ source code.
 
 **Not promised**:
 
-- A half message may be stored more than once. If the producer retries its send, the broker may store two half messages and commit both,
-  unless the broker's duplicate window (its list of recent message ids) is turned on.
+- A half message (the message of a transaction, before its commit) may be stored more than once. If the producer retries its send, the
+  broker may store two half messages and commit both, unless the broker's duplicate window (its list of recent message ids) is turned on.
 - A consumer may receive the message of a committed transaction more than once. After a crash, a committed message with a delay may also be
   stored more than once (P-DUP-R4).
-- trmq promises nothing for a half message whose send was not answered with SEND_OK, or that a fault has removed from the commit log of
-  every broker.
-- The message of a transaction may never be delivered if its producers gave no outcome in transactionCheckMax checks, or were disconnected
-  for fileReservedTime.
+- trmq promises nothing for a half message (the message of a transaction, before its commit) whose send was not answered with SEND_OK, or
+  that a fault has removed from the commit log of every broker.
+- The message of a transaction may never be delivered if its producers reported no outcome although the broker asked transactionCheckMax
+  times, or if they were disconnected for fileReservedTime.
 - trmq promises no order between transactions, other than the order in which the broker commits them.
-- A committed message may reach its topic more than once, in spite of P-TXN-3, if the broker has no key index and a crash has separated the
-  committed message from its op record. The op record marks the half message as finished.
+- A committed message may reach its topic more than once, in spite of P-TXN-3, if the broker has no key index (`messageIndexEnable=false`),
+  and a crash has kept the committed message but lost its op record. The op record is the record that marks the transaction as finished.
 """
 
 from __future__ import annotations
@@ -231,8 +231,12 @@ def only_committed(history: History) -> Witnesses:
 @clause(
     "P-TXN-2",
     "If a producer has committed its local transaction, consumers receive the transaction's message, even if the producer's commit "
-    "request never reached the broker. If the broker checks open transactions every 2 s, consumers have the message within 180 s after "
-    "the faults have ended.",
+    "request never reached the broker. If the broker asks the producers for the outcome of open transactions every 2 s "
+    "(transactionCheckInterval, which is 30 s by default), consumers have the message within 180 s after the faults have ended. "
+    "Exception: the message of a transaction is not delivered if the broker has discarded the transaction, because its producers reported "
+    "no outcome or stayed disconnected (P-TXN-6). An operator can reopen that transaction with `trmq message resume`. Exception: the "
+    "message of a transaction need not be delivered if its send was not answered with SEND_OK, if faults have removed it from the commit "
+    "log of every broker, or if an operator has deleted its topic.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_half_offset_passes_open_transactions",),
@@ -250,7 +254,9 @@ def none_is_left_open(history: History) -> Witnesses:
 @clause(
     "P-TXN-3",
     "The half message of a transaction reaches its topic at most once, if the message has no delay. This holds in spite of repeated "
-    "commits, checks (the broker's requests for the outcome), crashes and failovers.",
+    "commits, checks (the broker's requests for the outcome), crashes and failovers. Exception: a committed message may reach its topic "
+    "more than once if the broker has no key index (messageIndexEnable=false), and a crash has kept the committed message but lost the "
+    "record that marks the transaction as finished.",
     source=SOURCE,
     mutants=("a_second_commit_is_stored", "a_new_master_forgets_the_ends"),
     upstream="stores the message again for each commit (ref:features#T3, #T4, #T6)",
@@ -265,10 +271,10 @@ def once(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-4",
-    "If the half message of a transaction has a delay, that delay begins no earlier than the commit. Exception: a transaction's delayed "
-    "message may arrive early if, while it waited, a machine of its broker group rebooted, and the group's wall clocks were wrong "
-    "(P-TMR-1 has the exact conditions). Exception: a transaction's delayed message may arrive early if its broker group has only one "
-    "broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
+    "If the half message of a transaction has a delay, that delay begins no earlier than the commit of the transaction. Exception: a "
+    "transaction's delayed message may arrive early if, while it waited, a machine of its broker group rebooted, and the group's wall "
+    "clocks were wrong (P-TMR-1 has the exact conditions). Exception: a transaction's delayed message may arrive early if its broker "
+    "group has only one broker, and that broker's wall clock was set (P-TMR-1 has the exact conditions).",
     source=SOURCE,
     mutants=("a_commit_drops_the_delay",),
     upstream="loses a half message that has a delay (ref:features#T2)",
@@ -289,8 +295,9 @@ def delayed_from_the_commit(history: History) -> Witnesses:
     "If there is no fault, the broker first checks an open transaction (asks a producer for the outcome) after transactionTimeOut, or "
     "after the waiting time that is set in the message. Further checks follow every transactionCheckInterval, until a producer has "
     "reported the outcome. No check comes early. A check comes at most one second late; the first check may come up to transactionTimeOut "
-    "later than that. Exception: when the producers connect or the broker restarts, the wait for the next check of an open transaction "
-    "may begin again, and may then last at least one transactionCheckInterval.",
+    "later than that. Exception: the broker cannot ask for the outcome of an open transaction while no producer of the transaction's "
+    "producer group is connected. Exception: when the producers connect or the broker restarts, the wait until the broker next asks for "
+    "the outcome of an open transaction may begin again, and may then last at least one transactionCheckInterval.",
     source=SOURCE,
     mutants=("the_first_check_does_not_wait",),
     upstream="not compared",
@@ -310,12 +317,13 @@ def checks_come_at_their_times(history: History) -> Witnesses:
 @clause(
     "P-TXN-6",
     "The broker checks a transaction (asks a producer for the outcome) at most transactionCheckMax times, also across restarts. The "
-    "broker discards the transaction only after that many checks, or when fileReservedTime has passed and the transaction's producers "
-    "were disconnected. A check that was on its way when the producers disconnected counts as a check too. If an operator resumes a "
-    "discarded transaction, the count of its checks begins again. If the producers stay disconnected for fileReservedTime, and also for "
-    "as long as all checks would take, the broker discards the transaction. That discard is late by at most two check intervals plus the "
-    "wait for a first check. A restart of the broker may begin this waiting time again. The tests check this clause only across clean "
-    "restarts and kills of the broker process.",
+    "broker discards the transaction (moves its undelivered message to the topic TRANS_CHECK_MAX_TIME_TOPIC) only after that many checks, "
+    "or when fileReservedTime has passed and the transaction's producers were disconnected. A check that was on its way when the "
+    "producers disconnected counts as a check too. If an operator resumes a discarded transaction with `trmq message resume`, the count "
+    "of its checks begins again. If the producers stay disconnected for fileReservedTime, and also for as long as all checks would take, "
+    "the broker discards the transaction. That discard is late by at most two check intervals plus the wait for a first check. A restart "
+    "of the broker may begin this waiting time again. The tests check this clause only across clean restarts and kills of the broker "
+    "process.",
     source=SOURCE,
     mutants=("an_absence_discards_at_once",),
     upstream="not compared",
@@ -341,7 +349,7 @@ def discarded_only_after_its_checks(history: History) -> Witnesses:
 @clause(
     "P-TXN-7",
     "If there is no fault, the number of open transactions that a master reports equals the number of its half messages that are not yet "
-    "committed, rolled back or discarded.",
+    "committed, rolled back or discarded (given up by the broker because no producer reported an outcome).",
     source=SOURCE,
     mutants=("ended_transactions_are_counted",),
     upstream="does not report the number of open transactions",

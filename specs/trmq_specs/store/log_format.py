@@ -118,7 +118,10 @@ def segments_are_tiled(history: History) -> Witnesses:
     "P-LOG-3",
     "A record never changes after the broker has delivered it to a consumer, or has found it in the commit log at startup. This holds "
     "while the broker runs, and also after the broker process is killed. After a power loss, it holds for the records that the broker had "
-    "found at a startup, and under SYNC_FLUSH also for the delivered records.",
+    "found at a startup, and under SYNC_FLUSH also for the delivered records. Exception: a broker may remove records by truncating its "
+    "commit log, as a former master does with the records that the new master lacks (P-REC-10). Other records then get the same log "
+    "offsets. Exception: if a record is damaged on disk, and an operator gives it up with `trmq ha give-up` or `trmq store give-up`, the "
+    "broker writes a placeholder over that record.",
     source=COMMITLOG,
     mutants=("rewrite_alters",),
 )
@@ -219,8 +222,10 @@ def batches_are_whole(history: History) -> Witnesses:
 
 @clause(
     "P-LOG-7",
-    "A message is at the position that the broker reported in its answer to the send. The message is at that position on disk, and a "
-    "client that looks up that position gets that message.",
+    "A message is at the position (the log offset, the queue and the queue offset) that the broker reported in its answer to the send. "
+    "The message is at that position on disk, and a client that looks up that log offset gets that message, as long as the commit log "
+    "contains it. Exception: for a delayed message, a scheduled message or the half message of a transaction, the broker's answer to the "
+    "send gives the position at which the message waits. The message gets a new position when it enters its topic.",
     source=f"{STORED}; org.apache.rocketmq.common.message.MessageDecoder#createMessageId",
     mutants=("answer_names_wrong_place",),
 )

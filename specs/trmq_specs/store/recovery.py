@@ -3,11 +3,11 @@
 A broker can restart after four kinds of stop: a clean shutdown, a crash of its process, a crash of the operating system, and a power loss.
 These stops destroy either no message or a few messages, depending on the flush mode (ref:articles#reliability).
 
-At startup, the broker reads its commit log and decides which part is valid. This step is called *recovery*. After a clean shutdown, the
-broker keeps all records. After a kill of its process, it keeps all acknowledged records. After a power loss, it keeps all durable records
-(those that were flushed to the disk), and the records that follow them up to some point, without a gap. Records that the broker has
-truncated never return. All records that the broker keeps and serves after recovery are durable, in any flush mode. The page `loss` covers
-the loss of a machine or a disk.
+At startup, the broker reads its commit log and decides which part is valid. This step is called *recovery*. Unless a record is damaged on
+disk (P-REC-4), the result is as follows. After a clean shutdown, the broker keeps all records. After a kill of its process, it keeps all
+acknowledged records. After a power loss, it keeps all durable records (those that were flushed to the disk), and the records that follow
+them up to some point, without a gap. Records that the broker has truncated do not return at a later startup. All records that the broker
+keeps and serves after recovery are durable, in any flush mode. The page `loss` covers the loss of a machine or a disk.
 
 The clauses of this page are also based on the methods `CommitLog#recoverNormally`, `#recoverAbnormally` and `truncateDirtyFiles` in Apache
 RocketMQ's source code, and on the description of Apache RocketMQ in ref:ha-semantics#C3.
@@ -17,9 +17,9 @@ RocketMQ's source code, and on the description of Apache RocketMQ in ref:ha-sema
 - Under ASYNC_FLUSH, a power loss may destroy the end of the commit log, which is not yet flushed.
 - If a message is lost, a new message may get the lost message's queue offset.
 - trmq does not promise how long a broker's startup takes.
-- A single broker, which has no other broker to copy from, may need an operator's help to start if a record is damaged that was proven
-  durable. A record is *proven durable* if the broker had flushed it and had noted that fact. The page `damage` says what is promised for a
-  broker group with several brokers.
+- A single broker, which has no other broker to copy from, may start only after an operator has restored a backup or has run
+  `trmq store give-up`, if a record is damaged that was proven durable. A record is *proven durable* if the broker had flushed it and had
+  noted that fact. The page `damage` says what is promised for a broker group with several brokers.
 """
 
 from __future__ import annotations
@@ -198,8 +198,9 @@ def kill_loses_nothing_acked(history: History) -> Witnesses:
     "P-REC-3",
     "After a power loss, the commit log is a prefix of the log that the broker had written: only its end may be missing, and it ends at a "
     "record boundary. The commit log still contains every record that the broker had kept and served after an earlier recovery, and under "
-    "SYNC_FLUSH also every acknowledged record. The exceptions of P-REC-2 (retention, damaged records) and P-LOG-5 (a refused message may "
-    "reappear) apply here too.",
+    "SYNC_FLUSH also every acknowledged record. Exception: a record may be missing after a power loss if retention has deleted it, or if "
+    "the record itself or an earlier record is damaged on disk (P-REC-4). Exception: after a power loss, the commit log may contain a "
+    "message that the broker had refused (P-LOG-5).",
     source=f"{NONE_LOST}; {RECOVER}",
     mutants=("ack_before_fsync", "no_directory_sync", "no_sync_on_recover", "stale_witness"),
     upstream="does not keep the promise in the clause's second sentence (ref:store#S15)",
@@ -222,8 +223,13 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
 @clause(
     "P-REC-4",
     "The broker never delivers a record that is damaged on disk, and it keeps all records before the damaged one. If the damaged record "
-    "was proven durable (the broker had flushed it and had noted that fact), the message store opens only after the damage is repaired. "
-    "If the damaged record was not proven durable, the message store opens, and its commit log ends directly before that record.",
+    "was proven durable (the broker had flushed it and had noted that fact), the message store opens only after the damage is repaired "
+    "from another broker or a backup, or an operator has given the record up with `trmq store give-up`. If the damaged record was not "
+    "proven durable, the message store opens, and its commit log ends directly before that record. Exception: the message store opens in "
+    "spite of a damaged record that the broker does not read at startup. After a crash, the broker usually reads only the end of its "
+    "commit log (P-REC-14), and after a clean shutdown usually nothing of it. The broker finds such damage later, and does not deliver "
+    "that record either. Exception: if a broker finds a damaged record at startup, and the master of its broker group lacks that record "
+    "or has already deleted it, the broker removes that part of its own commit log, and then opens its message store.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
     upstream="broken for a record's header and properties, because only the body has a CRC; Apache's broker also starts in spite of the "
@@ -258,7 +264,8 @@ def nothing_altered(history: History) -> Witnesses:
 @clause(
     "P-REC-5",
     "A record that the broker has dropped during recovery at startup never reappears. After recovery, no data beyond the end of the "
-    "commit log looks like a record.",
+    "commit log looks like a record. Exception: a slave that has dropped a record at startup copies that record again if its master has "
+    "it.",
     source="Apache RocketMQ truncateDirtyFiles leaves the bytes",
     mutants=("no_zero_after_cut", "zeros_believed"),
     upstream="broken: after the next crash, the broker accepts an old, dropped record that lies at the new end of the commit log "
@@ -283,10 +290,11 @@ def no_resurrection(history: History) -> Witnesses:
 
 @clause(
     "P-REC-6",
-    "Recovery at startup is idempotent: if the broker repeats it, the result is the same commit log and the same queues. This also holds "
-    "if the broker crashes during the recovery. Exception: two recoveries may have different results if, between them, a message was "
-    "stored, a record was damaged, or retention deleted data. Exception: two recoveries may have different results if the broker process "
-    "was killed, and the power failed before the recovery from that kill had finished.",
+    "Recovery (the step at startup in which the broker decides which part of its commit log is valid) is idempotent: if the broker "
+    "repeats it, the result is the same commit log and the same queues. This also holds if the broker crashes during the recovery. "
+    "Exception: two recoveries at startup may have different results if, between them, a message was stored, a record was damaged, or "
+    "retention deleted data. Exception: two recoveries at startup may have different results if the broker process was killed, and the "
+    "power failed before the recovery from that kill had finished.",
     source=RECOVER,
     mutants=("recovery_cuts_too_much",),
     faults=STOPS,
@@ -311,8 +319,9 @@ def recovery_is_idempotent(history: History) -> Witnesses:
 
 @clause(
     "P-REC-7",
-    "After every startup, each queue ends directly after its last record that is still in the commit log. The queue has no missing entry "
-    "and no extra entry, neither in memory nor on disk.",
+    "After every startup, each queue ends directly after its last record that is still in the commit log. The queue's index (its consume "
+    "queue) has no missing entry and no extra entry, neither in memory nor on disk. Exception: the records of a deleted topic stay in the "
+    "commit log until they expire, but belong to no queue.",
     source="org.apache.rocketmq.store.queue.ConsumeQueueStore#recover",
     mutants=("queue_overhang",),
     upstream="broken: the checkpoint can be ahead of what the consume queue files contain (ref:store#S19)",
@@ -352,8 +361,9 @@ def one_owner(history: History) -> Witnesses:
 
 @clause(
     "P-REC-9",
-    "If the broker crashes at any step while it replaces a configuration file, the next startup can load either the old or the new "
-    "content. If the broker had finished saving the file, the next startup loads the new content.",
+    "If the broker crashes at any step while it replaces a configuration file in its data directory (such as the file of its topics), the "
+    "next startup can load either the old or the new content. If the broker had finished saving the file, the next startup loads the new "
+    "content.",
     source="org.apache.rocketmq.common.ConfigManager#persist",
     mutants=("config_in_place",),
 )
@@ -370,9 +380,10 @@ def config_survives(history: History) -> Witnesses:
 
 @clause(
     "P-REC-10",
-    "A truncation of the commit log at an offset removes exactly the records from that offset on. The removed records do not return after "
-    "any kind of stop. If a truncation fails or is interrupted, only the end of the commit log may be missing, and all records below that "
-    "offset remain. Exception: records below the offset of a truncation may be missing if retention has deleted them.",
+    "If the broker truncates its commit log at an offset, it removes exactly the records from that offset on. For example, a former "
+    "master does that with the records that the new master lacks. The removed records do not return after any kind of stop. If a "
+    "truncation fails or is interrupted, only the end of the commit log may be missing, and all records below that offset remain. "
+    "Exception: records below the offset at which the broker truncates its commit log may be missing if retention has deleted them.",
     source="ref:design#D7; org.apache.rocketmq.store.DefaultMessageStore#truncateDirtyFiles",
     mutants=("truncation_is_not_synced",),
     upstream="broken: the truncated records are back after a power loss",
@@ -404,7 +415,9 @@ def truncation_removes_the_tail(history: History) -> Witnesses:
 @clause(
     "P-REC-11",
     "A broker's message store starts again after any kind of stop. Exception: the message store may fail to start if a record was damaged "
-    "on disk (P-REC-4). Exception: the message store may fail to start if another process is using the data directory (P-REC-8).",
+    "on disk (P-REC-4). Exception: the message store may fail to start if another process is using the data directory (P-REC-8). "
+    "Exception: the message store refuses to start if files of the commit log are missing, or if the configured file sizes "
+    "(mappedFileSizeCommitLog, mappedFileSizeConsumeQueue) differ from those of the data directory.",
     source=NONE_LOST,
     mutants=("truncation_keeps_the_marks",),
     faults=STOPS,
@@ -427,8 +440,9 @@ def a_store_starts_again(history: History) -> Witnesses:
 
 @clause(
     "P-REC-12",
-    "While the disk works and is fast enough for the load, the message store accepts each valid message, and completes its truncations "
-    "and its shutdown without an error. The message store stops by itself only after a disk operation has failed.",
+    "While the disk works and is fast enough for the load, a broker's message store accepts each valid message, and completes each "
+    "truncation of the commit log and its shutdown without an error. The message store stops by itself only after a disk operation has "
+    "failed. Exception: the message store refuses messages while the disk is too full (P-CLEAN-2).",
     source="ref:design#D5",
     mutants=("a_burst_reaches_the_write_limit",),
     upstream="not compared",
@@ -441,8 +455,8 @@ def a_sound_disk_serves(history: History) -> Witnesses:
 @clause(
     "P-REC-13",
     "At startup, the broker knows whether its last stop was clean. The broker needs to know that because it does not trust its commit log "
-    "after a crash. A stop after a failed fsync counts as a crash. If a startup after a crash is abandoned, the next startup still knows "
-    "about that crash.",
+    "after a crash. A stop after a failed fsync counts as a crash. If the broker stops again in the middle of a startup after a crash, "
+    "the next startup still knows about that crash.",
     source=RECOVER,
     mutants=("a_close_hides_a_crash",),
     upstream="not compared",
@@ -455,14 +469,16 @@ def crashes_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-REC-14",
-    "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount, "
-    "and at the latest after a set interval. So after a crash, the broker reads less than that amount of the commit log again at "
-    "startup, and nothing if it had been idle for longer than that interval. After such an idle time, the checkpoint file in Apache's "
+    "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount (64 "
+    "MiB), and at the latest after a set interval (5 s). So after a crash, the broker reads less than that amount of the commit log again "
+    "at startup, and nothing if it had been idle for longer than that interval. After such an idle time, the checkpoint file in Apache's "
     "format contains the store time of the last record. The check of this clause looks at the message store only after a flush and at "
-    "least 0.1 s without a send, so that a write-back has had time to end. Exception: after a truncation of the commit log, the first "
-    "write-back of the indexes may wait for the set interval, even if the log has grown by the set amount. Exception: after a slow "
-    "write-back of the indexes, the broker may postpone the next write-back by up to 30 s, in proportion to the duration of the slow "
-    "one. With the default interval, this begins when a write-back takes 25 ms.",
+    "least 0.1 s without a send, so that a write-back has had time to end. Exception: after the broker has truncated its commit log, it "
+    "may wait for the whole interval (5 s) before it next writes its indexes to the disk, even if the log has grown by 64 MiB. Exception: "
+    "if writing the indexes to the disk (a write-back) was slow, the broker may postpone the next write-back by up to 30 s, in proportion "
+    "to the duration of the slow one, or by ten times that duration if that is longer. With the interval of 5 s, this begins when a "
+    "write-back takes 25 ms. Exception: if index files are missing or damaged, the broker reads more of the commit log at startup, to "
+    "build them again.",
     source="ref:store#5",
     kind="eventually",
     mutants=("the_write_back_ignores_the_amount",),

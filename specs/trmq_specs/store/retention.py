@@ -1,16 +1,18 @@
 """# Retention and full disks
 
-A commit log that only grows would fill any disk. The broker therefore keeps messages for `fileReservedTime` (72 hours), and then deletes
-whole *segments* (the files of the commit log), oldest first. The broker deletes them during the hour of the day that is set in
+A commit log that only grows would fill any disk. The broker therefore keeps messages for `fileReservedTime` (72 hours by default), and then
+deletes whole *segments* (the files of the commit log), oldest first. The broker deletes them during the hour of the day that is set in
 `deleteWhen`, or at any hour while disk usage is above `diskMaxUsedSpaceRatio`. It never deletes the newest segment. A segment expires by
-the age of its *messages*, not by the file's modification time.
+the age of its *messages*, not by the file's modification time. A topic can also have a retention rule of its own, which the page
+`topic_retention` describes.
 
-If disk usage is above `diskSpaceCleanForciblyRatio`, the broker deletes the oldest segments even before they expire, because it is more
-important that the broker keeps running than that it keeps its oldest messages. If disk usage is above `diskSpaceWarningLevelRatio`, the
-broker refuses sends with an error which makes clear that the message was not stored, and producers use another broker. Consumers can still
-read. A slave deletes only the segments that its master has deleted, and stops copying when its own disk is full. Before a master deletes a
-segment, it copies the scheduled messages that still wait in that segment. The broker logs each deletion of messages that have not expired
-or were not read.
+If disk usage is above `diskSpaceCleanForciblyRatio`, the broker deletes the oldest segments (files of the commit log) even before they
+expire, because it is more important that the broker keeps running than that it keeps its oldest messages. `cleanFileForciblyEnable=false`
+turns that off. If disk usage is above `diskSpaceWarningLevelRatio`, the broker refuses sends with an error which makes clear that the
+message was not stored, and producers use another broker. Consumers can still read. A slave deletes only the segments that its master has
+deleted, unless its disk is too full for an election (see below). A slave stops copying when its own disk is nearly full. Before a master
+deletes a segment, it copies the scheduled messages that still wait in that segment. The broker logs each deletion of messages that have not
+expired or were not read.
 
 Setting the wall clock forward does not make a message older: the broker measures the age of earlier messages by the clock as it was before
 the change, also after a restart. A message ages only while the broker runs, because the broker could measure its own downtime only with the
@@ -25,8 +27,8 @@ has not expired."
 **Not promised**:
 
 - trmq does not promise to delete an expired message at a certain time. The broker deletes the message's segment (its file of the commit
-  log) only in the hour `deleteWhen`, after the segment's other messages have expired, and when a newer segment exists. Any downtime of the
-  broker delays the deletion further.
+  log) only in the hour `deleteWhen` or while disk usage is above `diskMaxUsedSpaceRatio`, after the segment's other messages have expired,
+  and when a newer segment exists. Any downtime of the broker delays the deletion further.
 - If the master's disk is too full, a message may be deleted before its retention time is over.
 - A scheduled message that is not yet due may be deleted if its master refuses sends because of a full disk, and for one minute cannot copy
   the message out of an old segment (a file of the commit log).
@@ -99,7 +101,9 @@ def expired(event: RetentionRan, times: list[int]) -> bool:
 @clause(
     "P-CLEAN-1",
     "Retention deletes only whole segments (files of the commit log), oldest first, and never the newest segment. After a deletion, each "
-    "queue begins at its first remaining message. If a consumer pulls from a lower offset, the broker redirects it to that first message.",
+    "queue begins at its first remaining message. If a consumer pulls from a lower offset, the broker redirects it to that first message. "
+    "Exception: a slave does not redirect a consumer that pulls from below the queue's first message. The consumer asks the master, or "
+    "waits (P-SLV-5).",
     source=f"{CLEANING}; {QUEUES}",
     mutants=("deletes_the_last_segment", "newest_go_first", "min_not_moved", "below_the_beginning_is_empty"),
 )
@@ -121,7 +125,9 @@ def takes_from_the_front(history: History) -> Witnesses:
     "P-CLEAN-2",
     "While disk usage is above the limit (diskSpaceWarningLevelRatio), the broker refuses new messages but still serves reads. When there "
     "is space again, the broker accepts new messages without a restart. The disk usage that counts is the one that the broker measured in "
-    "its latest round of retention (its periodic cleanup) since startup.",
+    "its latest round of retention (its periodic cleanup) since startup. Exception: while a broker refuses producers' messages because of "
+    "its disk usage, it may still write records of its own, such as the copies of scheduled messages. Exception: a slave goes on copying "
+    "its master's commit log until its own disk usage is halfway between diskSpaceWarningLevelRatio and 100%.",
     source="ref:ha-semantics#P-CLEAN-2; org.apache.rocketmq.store.RunningFlags#isWriteable",
     faults=("disk-full",),
     mutants=("full_disk_ignored", "full_disk_stops_readers", "full_for_good"),
@@ -146,8 +152,10 @@ def full_disk_refuses_puts_only(history: History) -> Witnesses:
 
 @clause(
     "P-CLEAN-3",
-    "The broker deletes no message before it expires, unless the disk is so full that the broker must delete the oldest files of the "
-    "commit log (usage above diskSpaceCleanForciblyRatio).",
+    "The broker deletes no message before it expires (is older than fileReservedTime), unless the disk is so full that the broker must "
+    "delete the oldest files of the commit log (usage above diskSpaceCleanForciblyRatio, or above diskSpaceWarningLevelRatio if that is "
+    "lower). Exception: a message stays in the commit log but becomes unreadable before fileReservedTime is over, if an operator deletes "
+    "or purges its topic, or if the topic has a shorter retention time of its own (P-KEEP-3, P-KEEP-5).",
     source="ref:store#8: fileReservedTime",
     mutants=("goes_an_hour_early", "any_pressure_takes_the_oldest"),
     upstream="uses the file's modification time, so copying a data directory resets the age of its messages (ref:store#S23)",
@@ -160,9 +168,13 @@ def nothing_goes_too_early(history: History) -> Witnesses:
 
 @clause(
     "P-CLEAN-4",
-    "The broker deletes a segment (a file of the commit log) once all its messages and the first message of the next segment have "
-    "expired. The deletion happens in the next round of retention (the periodic cleanup) during the hour deleteWhen, or as soon as the "
-    "disk is too full to wait for that hour (usage above diskMaxUsedSpaceRatio). One round deletes at most ten segments.",
+    "The broker deletes a segment (a file of the commit log) once all its messages and the first message of the next segment have expired "
+    "(are older than fileReservedTime). The deletion happens in the next round of retention (the periodic cleanup) during the hour "
+    "deleteWhen, or as soon as the disk is too full to wait for that hour (usage above diskMaxUsedSpaceRatio). One round deletes at most "
+    "ten segments. Exception: the broker keeps an expired segment (file of the commit log) while it is still needed: by a topic's own "
+    "retention rule (P-KEEP-1, P-KEEP-2), by a slave that is about to copy it, by a compaction topic, or by a delayed message, a "
+    "scheduled message or an open transaction that waits in it. Exception: a slave deletes an expired segment (file of the commit log) "
+    "only after its master has deleted that segment.",
     source="ref:store#8: deleteWhen, deleteFileBatchMax",
     kind="eventually",
     mutants=("nothing_expires", "waits_for_the_hour", "any_hour_will_do"),
