@@ -62,8 +62,12 @@ class Journal:
 
         After `load`, it also has all members of the configuration.
         """
-        self.unedited: set[str] = set()
-        """The members whose address in the configuration is the same as at the last start. `load` sets it."""
+        self.added_again: dict[str, Address] = {}
+        """The saved address of each id that was added again, while the configuration still has the id's former address.
+
+        Either the configuration is outdated, or the operator has moved that member back. So `save` keeps the saved address, until the
+        caller removes the id here or the operator edits its address.
+        """
         self._saved_addresses: dict[str, Address] = {}
         self.first = group
         """The group with the members of the first start, which count while the log has no list. `load` sets it."""
@@ -77,8 +81,7 @@ class Journal:
             return None
         self._members = found.members or self._members
         self._check_members(found.state)
-        at_last_start = found.configured or {}
-        self.unedited = {member for member, address in self._group.addresses.items() if at_last_start.get(member) == address}
+        self.added_again = self._added_again(found)
         addresses = (found.committed or {}) | self._group.addresses
         self.committed = attrs.evolve(self._group, addresses=addresses)
         # The configuration may have the list of a change that the next leader undoes. An earlier release's file may lack an address.
@@ -92,7 +95,7 @@ class Journal:
 
         Raises `DiskFull` or `DiskFailed`. The member must then stop.
         """
-        addresses = dict(self.committed.addresses)
+        addresses = self.committed.addresses | self.added_again
         if self._file is None or change.snapshot is not None:
             self.close()
             first = _First(
@@ -117,6 +120,17 @@ class Journal:
         if self._file is not None:
             self._file.close()
             self._file = None
+
+    def _added_again(self, found: _First) -> dict[str, Address]:
+        """The saved addresses that differ from those in the configuration, although nobody has edited these since the last start."""
+        at_last_start = found.configured or {}
+        configured = self._group.addresses
+        unedited = {member for member, address in configured.items() if at_last_start.get(member) == address}
+        saved = found.committed or {}
+        # The commit of a change is saved only with the next write. Until then, only its entry has the address of the added member.
+        if lists := [entry.members for entry in found.state.entries if entry.members]:
+            saved = self._group.with_peers(";".join(lists[-1])).addresses | saved
+        return {member: address for member, address in saved.items() if member in unedited and address != configured[member]}
 
     def _whole_state(self, data: bytes) -> _First:
         """Decode the file. Returns its first record, with all later changes merged into the state. Raises `ValueError`."""

@@ -346,33 +346,25 @@ class Node:
             return
         group = self.peers.group
         self._journal.committed = group
+        for removed in self._journal.added_again.keys() - group.addresses.keys():
+            del self._journal.added_again[removed]
         if group.addresses != self._known_to_operator.addresses:
             self._known_to_operator = group
             log.warning("the members of %s have changed: set %sPeers=%s in the configuration", group.name, group.keys, group.peers)
 
     def _correct_addresses(self, sender: str, senders_list: str) -> None:
-        """Replace an outdated address from the configuration by the one in the log, if the member `sender` uses that one too.
+        """Replace an outdated address from the configuration by the saved one, if the member `sender` uses that one too.
 
-        Example: n2 was removed, and added again at another address, but nobody has updated this node's file. The log alone cannot prove
-        that, because the operator may have moved n2 back. Neither can n2: its former machine may have started again, with an old log.
-        An address that the operator has just edited always stays.
+        Example: n2 was removed, and added again at another address, but nobody has updated this node's file. The saved address alone
+        cannot prove that, because the operator may have moved n2 back. Neither can n2: its former machine may have started again.
         """
-        if self._members is None:
-            return
-        logged = self.group.with_peers(";".join(self._members))
-        senders_entries = senders_list.split(";")
-        corrected = {
-            member: address
-            for member, address in logged.addresses.items()
-            if member in self._journal.unedited
-            and member not in (self.group.me, sender)
-            and address != self.peers.group.addresses[member]
-            and logged.entry(member) in senders_entries
-        }
-        if corrected:
-            committed = self._journal.committed
-            self._journal.committed = attrs.evolve(committed, addresses=committed.addresses | corrected)
-            self.peers.use(self._group_with(self._members), changed=True)
+        journal = self._journal
+        for member, address in list(journal.added_again.items()):
+            corrected = attrs.evolve(journal.committed, addresses=journal.committed.addresses | {member: address})
+            if member not in (self.group.me, sender) and corrected.entry(member) in senders_list.split(";"):
+                del journal.added_again[member]
+                journal.committed = corrected
+                self.peers.use(self._group_with(self._members), changed=self._members is not None)
 
     def _group_with(self, members: tuple[str, ...] | None) -> Group:
         """Return the group with this list from the log, or for None the group that counts without such a list.

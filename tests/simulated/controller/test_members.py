@@ -366,14 +366,15 @@ async def test_a_node_with_an_older_file_finds_an_id_that_was_added_again_elsewh
 
 
 async def test_an_edited_address_stays_while_another_node_still_has_the_former_one(autojump_clock, seed):
-    """The operator edits one file after the other. If the nodes kept each other's old address, they would miss the moved node."""
+    """If a node took the log's address from another node's old file, the two would pass it back and forth in a rolling restart."""
     async with controllers(seed, 3) as rig:
         _, kept, _, peers = await add_an_id_again_elsewhere(rig)
         edited = peers.replace("-elsewhere:", "-third:")
-        rig.crash(kept)
-        await start_controller(rig.world, rig.nursery, kept, running=rig.controllers, controller_peers=edited)
-        await trio.sleep(5)
-        assert rig.controllers[kept].node.peers.group.peers == edited
+        for _ in range(3):
+            rig.crash(kept)
+            await start_controller(rig.world, rig.nursery, kept, running=rig.controllers, controller_peers=edited)
+            await trio.sleep(5)
+            assert rig.controllers[kept].node.peers.group.peers == edited
 
 
 async def test_the_former_machine_of_a_node_that_has_moved_back_is_ignored(autojump_clock, seed):
