@@ -4,7 +4,8 @@ A trmq slave first joins over the remoting port and gets a token (`admit`). The 
 its broker id, and its second connection replaces the first. A peer without a token (an Apache slave) counts by address (`Replicas`).
 
 The master accepts `UNIDENTIFIED_MAX` unidentified peers, and refuses the next one. They never keep a slave out: while a token is
-unused, the master accepts some more peers, which must show a token at once.
+unused, the master accepts some more peers, which must show a token at once. If these places are full too, each new peer takes the place
+of one that has not shown its token.
 
 Times are seconds of a clock that does not jump. A driver carries the bytes and keeps two timers for each session: `heartbeat_at` and
 `deadline`. The drivers are `trmq.replica.master` and the event simulator.
@@ -14,6 +15,7 @@ Source: ref:ha#1; `DefaultHAService`, `DefaultHAConnection`. Upholds P-HA-2, P-H
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 
 import attrs
@@ -192,7 +194,9 @@ class MasterSessions:
             raise PeerRefused(self.dismissed)
         now = self.clock()
         unidentified = sum(session.identity is None for session in self._sessions)
-        if unidentified >= UNIDENTIFIED_MAX + (LATECOMERS_MAX if self._tokens.expected(now) else 0):
+        if unidentified >= UNIDENTIFIED_MAX and not self._tokens.expected(now):
+            raise PeerRefused(self._why_token(peer[0]))
+        if unidentified >= UNIDENTIFIED_MAX + LATECOMERS_MAX and not self._free_a_place():
             raise PeerRefused(self._why_token(peer[0]))
         self._accepted += 1
         needs_token = self.config.needs_ha_token(peer[0]) or unidentified >= UNIDENTIFIED_MAX
@@ -202,6 +206,20 @@ class MasterSessions:
         if not needs_token:  # else any peer could raise the number of replicas that a send waits for
             self.replicas.report(None, peer[0], session.number, -1)
         return session
+
+    def _free_a_place(self) -> bool:
+        """Drop one peer that has yet to show its token: the oldest at the address with the most such peers. False if there is none.
+
+        Peers that connect again and again could otherwise hold all places, and keep the expected slave out.
+        """
+        waiting = [session for session in self._sessions if session.needs_token and session.identity is None]
+        if not waiting:
+            return False
+        ((crowded, _),) = Counter(session.peer[0] for session in waiting).most_common(1)
+        oldest = next(session for session in waiting if session.peer[0] == crowded)
+        self.disconnect(oldest, "it has shown no token, and a newer connection needs its place")
+        self.close(oldest)
+        return True
 
     def receive(self, session: MasterSession, data: Buffer) -> bool:
         """Take bytes from a peer. True after its first report: the driver begins to send. Raises `PeerRefused`."""

@@ -90,6 +90,15 @@ def test_unidentified_peers_do_not_keep_a_slave_out() -> None:
     assert rig.connect(token + encode_report(0)).broker_id == 1
 
 
+def test_the_address_with_the_most_peers_without_a_token_makes_room() -> None:
+    rig = Rig(ha_token_required=True)
+    token = rig.token()
+    slave = rig.master.accept(PEER)
+    strangers = [rig.master.accept(("10.0.0.9", port)) for port in range(300)]
+    assert list(rig.dropped) == strangers[: 300 - 127]
+    assert rig.master.receive(slave, token + encode_report(0))
+
+
 def test_heartbeats_keep_a_stalled_slave_only_for_a_while() -> None:
     rig = Rig()
     session = rig.connect(encode_report(100))

@@ -356,6 +356,27 @@ async def test_strangers_never_take_a_slaves_place_and_the_newest_is_refused(aut
             assert await stream.receive_some(), "those who were there are left alone"
 
 
+@pytest.mark.parametrize("ha_token_required", [False, True])
+async def test_strangers_that_keep_connecting_do_not_keep_a_slave_out(autojump_clock: MockClock, ha_token_required) -> None:
+    async with pair(slaves=0, ha_token_required=ha_token_required) as two, trio.open_nursery() as nursery:
+        master = two.lab.world.host("broker-a").ip, two.lab.brokers["a"].registration.ha_port
+
+        async def hold_a_place() -> None:
+            while True:
+                async with await two.lab.world.host("stranger").connect(master) as stream:
+                    await stream.receive_some()
+                await trio.sleep(0.05)
+
+        two.lab.world.net.delay = 0.05  # the strangers connect again between the slave's token and its connection
+        for _ in range(3 * UNIDENTIFIED_MAX):
+            nursery.start_soon(hold_a_place)
+            await trio.sleep(0.001)
+        await two.slave()
+        await trio.sleep(2)
+        assert list(two.lab.brokers["a"].round.replication.master.sessions.replicas.identified) == [1]
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_master_that_insists_on_the_token_lets_nobody_else_in(autojump_clock: MockClock) -> None:
     async with pair(ha_token_required=True) as two:
         assert (await put(await two.client())).code == OK
