@@ -16,6 +16,9 @@ The next master may be the same broker, if only its process had ended.
 
 - A connection through the proxy ends when its master fails, if the connection comes from trmq's own client, or if the proxy forwards its
   TLS without decrypting it. The client must then retry. P-PXY-11 lists further kinds of connection that end with their broker.
+- If the proxy forwards a TLS connection without decrypting it, the proxy cannot read, repeat or answer its requests, and sets no time limit
+  for them. While the master's port leads to a slave, the proxy closes such a connection to that port, unless the slave has shown that it is
+  a trmq broker.
 - A retry that the client itself makes may store a second copy of the message, unless the brokers have a duplicate window (a list of recent
   message ids, see P-ONCE-1).
 - If the proxy repeats a send at an Apache broker, that broker may store the message twice.
@@ -479,12 +482,11 @@ def proxies_agree(history: History) -> Witnesses:
 @clause(
     "P-PXY-4",
     "While the name server lists no master for a broker group, a client can still pull through the proxy. If the client pulls on a new "
-    f"connection to the proxy's port for the master, a slave serves that pull within {STAND_IN_S:g} s. This requires that a slave of the "
-    "broker group is running and serves pulls (slaveReadEnable, which is on by default). Exception: if the proxy's clientSendTimeoutMs is "
-    "longer than the default, the proxy waits that much longer for a new master before it lets a slave serve the pull. Exception: if the "
-    "proxy forwards a client's TLS without decrypting it, the proxy lets a slave serve the master's port only if that slave has shown "
-    "that it is a trmq broker (P-PXY-12). Exception: in Raft mode and controller mode, the slave refuses a pull whose offset may refer to "
-    "messages that an earlier failover has lost, because only a master can check that offset.",
+    f"connection to the proxy's port for the master, a slave serves that pull within {STAND_IN_S:g} s. This requires that the slave serves "
+    "pulls (slaveReadEnable, which is on by default). Exception: if the proxy's clientSendTimeoutMs is longer than the default, the proxy "
+    "waits that much longer for a new master before it lets a slave serve the pull. Exception: in Raft mode and controller mode, the "
+    "slave refuses a pull whose offset may refer to messages that an earlier failover has lost, because only a master can check that "
+    "offset.",
     source="ref:articles#consuming; ref:client#4.2",
     upstream="a consumer switches to a slave only after it next asks for the route",
     kind="eventually",
@@ -560,9 +562,7 @@ def periods(history: History) -> list[Period]:
     "A client that never retries keeps its connection through the proxy to a settled broker group, even during a failover (a replacement "
     f"of the master) of at most {LISTED_S:g} s. A broker group is settled if it has no fault, all its brokers have caught up, and a "
     "message has gone through the proxy since the last fault. The client's send ends without an error, unless a failover ends more than "
-    f"{LISTED_S:g} s after the send began, or more than {ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER} "
-    "Exception: the promise does not apply to a connection that the proxy cannot move to the next broker: a connection of trmq's own "
-    "client, a TLS connection that the proxy forwards without decrypting it, and the other cases in P-PXY-11.",
+    f"{LISTED_S:g} s after the send began, or more than {ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER}",
     source="ref:articles#sending; ref:client#3",
     upstream="a send with a queue selector fails, and the next sends fail too until the client asks for the route",
     modes=EVERYWHERE,
@@ -610,8 +610,7 @@ def a_send_is_stored_once(history: History) -> Witnesses:
     "P-PXY-7",
     "If a client sends messages on one connection to the proxy, the messages of each queue are stored in the order in which the client "
     "sent them. This applies to sends that expect an answer (not to one-way sends), even if the client does not wait for one answer "
-    "before its next send. Exception: a delayed or scheduled message enters its queue only when it is due, and the message of a "
-    "transaction only at its commit.",
+    "before its next send.",
     source="ref:client#3",
     upstream="several threads store the sends of a connection",
     modes=EVERYWHERE,
@@ -639,9 +638,7 @@ def sends_keep_their_order(history: History) -> Witnesses:
     "gone through the proxy since the last fault. The master lists the consumer as a member of its consumer group, even if that master is "
     f"new. The consumer gets each message within {DELIVERED_S:g} s after the message's SEND_OK or, in a failover, after the next master's "
     "first SEND_OK. If the proxy's port for a slave leads to the master, the proxy forwards no heartbeat and no long-polling pull from "
-    f"that port, so that the master counts no consumer twice. {ONE_FAILOVER} Exception: the promise does not apply to a connection that "
-    "the proxy cannot move to the next broker: a connection of trmq's own client, a TLS connection that the proxy forwards without "
-    "decrypting it, and the other cases in P-PXY-11.",
+    f"that port, so that the master counts no consumer twice. {ONE_FAILOVER}",
     source="ref:articles#consuming; ref:client#4",
     upstream="a consumer gets nothing until it next asks for the route and sends a heartbeat",
     modes=EVERYWHERE,
@@ -672,9 +669,8 @@ def a_consumer_goes_on(history: History) -> Witnesses:
     "`clientSendTimeoutMs` is longer, its value replaces that time. One-way sends have no such limit. While a client waits for the answer "
     f"to a request, the proxy does not give up on the request more than {EARLY_S:g} s before the request's timeout. A request does not "
     "contain its timeout, so the proxy assumes the default timeout of Apache's clients, or `clientSendTimeoutMs` for a send. Exception: "
-    "the proxy sets no time limit for the sends of trmq's own client, or for the sends in a TLS connection that it forwards without "
-    "decrypting it. Exception: the proxy may answer a request with an error long before its timeout, if the proxy closes the client's "
-    "connection, or if the broker fails and the request is not safe to repeat (P-PXY-11).",
+    "the proxy sets no time limit for the sends of trmq's own client. Exception: the proxy may answer a request with an error long before "
+    "its timeout, if the proxy closes the client's connection, or if the broker fails and the request is not safe to repeat (P-PXY-11).",
     source="ref:client#3",
     upstream="nobody keeps a request for the next master",
     modes=EVERYWHERE,
@@ -696,8 +692,7 @@ def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
     "is longer, its value replaces that time. After a request is answered, it occupies no memory in the proxy. Exception: a one-way send, "
     "and a one-way commit or rollback of a transaction, wait in the proxy for a missing broker without a time limit of their own. "
     "Exception: a client gets no answer if it would misinterpret an error, as Apache's Go client does for some requests. The proxy "
-    "forgets a request that a broker has left unanswered for 120 s. Exception: the promise does not apply to a TLS connection that the "
-    "proxy forwards without decrypting it.",
+    "forgets a request that a broker has left unanswered for 120 s.",
     source="ref:client#3; ref:refusals#4",
     upstream="a request to a dead broker runs into its timeout",
     modes=EVERYWHERE,
@@ -741,8 +736,7 @@ def _answer_is_due(history: History, request: RequestRead) -> float:
     "client has closed its connection, the proxy repeats none of its requests that expect an answer. The proxy moves a client's "
     "connection to the next broker, except in three cases: the client is trmq's own client, the connection has created a state in its "
     "broker that the proxy cannot restore (such as a subscription to lite topics, or heartbeats that are too large or too many to keep), "
-    "or the client has used one request id (opaque) for two open requests. Exception: if the proxy forwards a TLS connection without "
-    "decrypting it, the proxy repeats none of its requests, and closes the connection when the broker fails.",
+    "or the client has used one request id (opaque) for two open requests.",
     source="ref:client#3; ref:refusals#4",
     upstream="a one-way send to a dead broker is lost",
     modes=EVERYWHERE,
@@ -780,9 +774,7 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
     "P-PXY-12",
     "The proxy forwards no pop request to a slave that is an Apache broker, because that slave would skip the popped messages after it "
     "becomes the master. A master, or a slave that is a trmq broker, gets a client's pop requests, at least from the second request on; "
-    "the proxy itself may answer the first one with an empty result. The proxy refuses no pop request for a master or for a trmq slave. "
-    "Exception: the proxy cannot see the pop requests in a TLS connection that it forwards without decrypting it. So while the master's "
-    "port leads to a slave, the proxy closes such a connection to that port, unless the slave has shown that it is a trmq broker.",
+    "the proxy itself may answer the first one with an empty result. The proxy refuses no pop request for a master or for a trmq slave.",
     source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
     upstream="its slave accepts the pop",
     modes=(*PAIRS, *ELECTED),

@@ -229,8 +229,7 @@ def again_from_here(history: History) -> Witnesses:
     "the retry, but a fault at a consumer of another consumer group cannot. Exception: a retry may never arrive if faults destroyed every "
     "copy of it that the broker's answer promised (P-LOSS-1). Exception: the broker accepts a failed message but drops it, and stores "
     "neither a retry nor a dead letter, in three cases: an operator has deleted or purged the message's topic; the consumer group has "
-    "retryQueueNums=0; or the consumer is Apache's Go client, and retention has already deleted the message. Exception: a retry may "
-    "arrive later if its consumer group is paused or has a rate limit.",
+    "retryQueueNums=0; or the consumer is Apache's Go client, and retention has already deleted the message.",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),

@@ -16,6 +16,8 @@ The clauses of this page are also based on `RouteInfoManager` and `BrokerOuterAP
 - A client's route may be out of date. Clients refresh routes every 30 s. trmq's client also refreshes a route after a failed send or pull.
 - At a given moment, two name servers may have different routes.
 - A name server may not know a broker that cannot reach it.
+- A route does not list a broker group's own brokers if the name server's setting `balancerAddresses` gives a load balancer for that group.
+  The route lists the load balancer as the group's master instead, even while the group has no master.
 - If a broker dies without closing its connections, it may stay in the routes until its timeout at the name server has elapsed.
 - A slave that an operator makes the master (`trmq ha promote`) may lack a topic that the old master created in its last moment, before any
   message was sent to that topic.
@@ -126,9 +128,7 @@ def routes(history: History) -> Iterator[tuple[RouteSeen, Registrations]]:
     "A route lists only the addresses of brokers that are registered at the name server now, apart from the short time that the name "
     "server needs to remove a broker (P-RT-2). A route lists no address under two broker ids. Exception: a route may list a slave in "
     "place of a missing master, as a name server with supportActingMaster=true does. Exception: if a broker's connection ends at the "
-    "moment at which it registers, the name server may keep the earlier registration that the new one would have replaced. Exception: if "
-    "the name server's setting balancerAddresses gives a load balancer for a broker group, routes list that load balancer in place of the "
-    "group's brokers.",
+    "moment at which it registers, the name server may keep the earlier registration that the new one would have replaced.",
     source=f"{MANAGER}#pickupTopicRouteData",
     mutants=("unregistered_stays", "one_address_two_ids"),
 )
@@ -164,8 +164,7 @@ def the_gone_leave(history: History) -> Witnesses:
     "P-RT-3",
     "If a live broker is registered under a broker id, another broker's registration with an older state version does not replace it at "
     "the name server. The state version is a number in the registration that tells a newer master from an older one. A route never shows "
-    "a broker group without a master as writable. Exception: if the name server's setting balancerAddresses gives a load balancer for a "
-    "broker group, routes show that load balancer as the master, even while the group has no master.",
+    "a broker group without a master as writable.",
     source=f"{MANAGER}#registerBroker",
     mutants=("older_state_replaces", "slaves_are_writable"),
 )
@@ -185,8 +184,7 @@ def the_older_does_not_replace(history: History) -> Witnesses:
     "independently of the other name servers. This applies to the route of each topic that a route has already shown on that broker group "
     "with the same master. If the topic was deleted in that broker group, or the master has lost its disk, the clause applies only from "
     "65 s after the topic is created again. Exception: routes list no standby (a broker that copies the log but does not vote, P-SITE-1), "
-    "and no broker that an operator has replaced with `trmq ha switch --force` (P-SITE-4). Exception: if the name server's setting "
-    "balancerAddresses gives a load balancer for a broker group, routes list that load balancer in place of the group's brokers.",
+    "and no broker that an operator has replaced with `trmq ha switch --force` (P-SITE-4).",
     source=WHOLE,
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),

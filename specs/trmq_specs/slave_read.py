@@ -164,8 +164,7 @@ def slaves_refuse_writes(history: History) -> Witnesses:
 @clause(
     "P-SLV-4",
     "If a consumer group switches from the master to a slave and back, it still gets every message: the offsets that it receives have no "
-    "gap. Exception: a consumer group skips the messages that its filter rejects, that retention has deleted, or that the broker hides "
-    "because their topic was purged or has a shorter retention time. It also skips messages if its offset is reset to a later position.",
+    "gap.",
     source=SWITCHED,
     mutants=("switch_skips",),
     modes=PAIRS,

@@ -193,7 +193,7 @@ def sends_within_the_rate(history: History) -> Witnesses:
 @clause(
     "P-RATE-4",
     "A consumer group that has a rate limit and a backlog receives at least 90% of that rate, once the faults have ended and the consumer "
-    "group is not paused any more. This requires that the consumers of the group can handle messages as fast as its rate limit allows.",
+    "group is not paused any more.",
     source=SOURCE,
     kind="eventually",
     mutants=("a_turn_waits_for_the_deadline",),

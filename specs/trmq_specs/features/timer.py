@@ -165,7 +165,7 @@ def never_early(history: History) -> Witnesses:
     "P-TMR-2",
     "If there are no faults, a waiting consumer receives a scheduled message within half a second after its delivery time. Exception: the "
     "delivery of a scheduled message may take one second more if the message was sent within 95 s after most wall clocks of a broker "
-    "group were wrong. Exception: a scheduled message may arrive later if its consumer group is paused or has a rate limit.",
+    "group were wrong.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,
@@ -184,9 +184,9 @@ def punctual(history: History) -> Witnesses:
 @clause(
     "P-TMR-3",
     "Every acknowledged scheduled message is delivered, even after crashes and failovers, unless its producer has tried to recall "
-    "(cancel) it. Exception: a scheduled message is not delivered if an operator has deleted its topic, or if faults have destroyed every "
-    "copy of it (P-LOSS-1). Exception: a scheduled message that is not yet due may be deleted if its master refuses sends because of a "
-    "full disk, and for one minute cannot copy the message out of an old file of the commit log.",
+    "(cancel) it. Exception: a scheduled message may be lost if faults have destroyed every copy of it (P-LOSS-1). Exception: a scheduled "
+    "message that is not yet due may be deleted if its master refuses sends because of a full disk, and for one minute cannot copy the "
+    "message out of an old file of the commit log.",
     source=RESTART,
     kind="eventually",
     modes=FEATURE_MODES,

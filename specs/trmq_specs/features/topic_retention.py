@@ -17,6 +17,8 @@ RocketMQ in ref:features#6. Apache's broker applies `reserve.time` only in its t
   messages at intervals of five minutes to an hour, and when the topic's rule changes.
 - A slave may still serve expired or purged messages until it has learned that its master hides them. An old master that does not know that
   it has been replaced may still serve them too.
+- A slave that is Apache's broker, or runs an earlier release of trmq, follows neither a topic's retention rule nor a purge. It still serves
+  the expired or purged messages.
 - If an operator runs `trmq topic purge`, and the broker does not answer with success, the topic's messages may or may not be hidden.
 """
 
@@ -165,8 +167,8 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
 
 @clause(
     "P-KEEP-1",
-    "As long as the disk is not too full (usage above diskSpaceCleanForciblyRatio), a message stays readable until the consumer groups in "
-    "its topic's attribute reserve.until.read have read it, unless an operator deletes the topic or purges it (`trmq topic purge`). "
+    "As long as the disk is not so full that the broker must delete its oldest files (P-CLEAN-3), a message stays readable until the "
+    "consumer groups in its topic's attribute reserve.until.read have read it, unless an operator purges the topic (`trmq topic purge`). "
     "Exception: after a fault, a broker may leave a message out of its answers until the broker group has settled (all its brokers are "
     "back, and it has had no fault for the topic's retention time). Even during that time, the first offset that the broker reports for "
     "the queue is not beyond the message.",
@@ -185,11 +187,11 @@ def unread_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-2",
-    "As long as the disk is not too full (usage above diskSpaceCleanForciblyRatio), a message stays readable for its topic's retention "
-    "time (the attribute reserve.time), unless an operator deletes the topic or purges it (`trmq topic purge`). A purge can hide only the "
-    "messages whose send began before the purge ended. Exception: after a fault, a broker may leave a message out of its answers until "
-    "the broker group has settled (all its brokers are back, and it has had no fault for the topic's retention time). Even during that "
-    "time, the first offset that the broker reports for the queue is not beyond the message.",
+    "As long as the disk is not so full that the broker must delete its oldest files (P-CLEAN-3), a message stays readable for its "
+    "topic's retention time (the attribute reserve.time), unless an operator purges the topic (`trmq topic purge`). A purge can hide only "
+    "the messages whose send began before the purge ended. Exception: after a fault, a broker may leave a message out of its answers "
+    "until the broker group has settled (all its brokers are back, and it has had no fault for the topic's retention time). Even during "
+    "that time, the first offset that the broker reports for the queue is not beyond the message.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
     upstream="has a retention time for one topic only with the tiered store",
@@ -209,9 +211,8 @@ def young_is_kept(history: History) -> Witnesses:
     "message of the purged topic that was acknowledged before the purge. This also holds after a failover. Exception: a purge does not "
     "hide the delayed messages, scheduled messages and open transactions that are still waiting. They arrive in the topic later. "
     "Exception: a slave may still return purged messages until it has learned of the purge, and so may an old master that does not know "
-    "that it has been replaced. An ASYNC_MASTER confirms a purge without a slave that is down, so the purged messages can come back if an "
-    "operator makes that slave the master. Exception: a slave that is Apache's broker, or runs an earlier release of trmq, still returns "
-    "purged messages.",
+    "that it has been replaced. Exception: an ASYNC_MASTER confirms a purge without a slave that is down, so the purged messages can come "
+    "back if an operator makes that slave the master.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_a_purge", "a_query_finds_hidden_messages"),
     upstream="cannot purge a topic",
@@ -230,8 +231,7 @@ def purged_is_gone(history: History) -> Witnesses:
     "If a message has expired (the broker has hidden it because its topic's retention time was over) while no broker of its broker group "
     "was missing, the message is never delivered again. This also holds for a slave, and after a failover. Exception: if the master had "
     "deleted an expired message's commit log file before the topic got its first retention rule, a slave may still return the message "
-    "until it deletes its own copy of that file. Exception: a slave that is Apache's broker, or runs an earlier release of trmq, does not "
-    "follow a topic's retention rule, and still returns expired messages.",
+    "until it deletes its own copy of that file.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_an_expiry",),
     upstream="has a retention time for one topic only with the tiered store",
@@ -255,8 +255,7 @@ def expired_is_gone(history: History) -> Witnesses:
     "consumer groups in reserve.until.read, and no broker of the broker group is missing. After a clock is set back, the store times of "
     "new messages stop advancing for a while. So a message may count as one minute younger than it is, if most wall clocks of its broker "
     "group were wrong in the 95 s up to its send. Exception: a slave may still return a message that is older than its topic's retention "
-    "time, if the master had deleted the message's commit log file before the topic got its first retention rule, or if the slave is "
-    "Apache's broker or runs an earlier release of trmq (P-KEEP-4).",
+    "time, if the master had deleted the message's commit log file before the topic got its first retention rule (P-KEEP-4).",
     source=ATTRIBUTES,
     kind="eventually",
     mutants=("a_new_time_waits_for_the_next_step",),

@@ -235,8 +235,8 @@ def only_committed(history: History) -> Witnesses:
     "(transactionCheckInterval, which is 30 s by default), consumers have the message within 180 s after the faults have ended. "
     "Exception: the message of a transaction is not delivered if the broker has discarded the transaction, because its producers reported "
     "no outcome or stayed disconnected (P-TXN-6). An operator can reopen that transaction with `trmq message resume`. Exception: the "
-    "message of a transaction need not be delivered if its send was not answered with SEND_OK, if faults have removed it from the commit "
-    "log of every broker, or if an operator has deleted its topic.",
+    "message of a transaction need not be delivered if its send was not answered with SEND_OK, or if faults have removed it from the "
+    "commit log of every broker.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_half_offset_passes_open_transactions",),

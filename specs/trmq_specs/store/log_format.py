@@ -223,9 +223,9 @@ def batches_are_whole(history: History) -> Witnesses:
 @clause(
     "P-LOG-7",
     "A message is at the position (the log offset, the queue and the queue offset) that the broker reported in its answer to the send. "
-    "The message is at that position on disk, and a client that looks up that log offset gets that message, as long as the commit log "
-    "contains it. Exception: for a delayed message, a scheduled message or the half message of a transaction, the broker's answer to the "
-    "send gives the position at which the message waits. The message gets a new position when it enters its topic.",
+    "The message is at that position on disk, and a client that looks up that log offset gets that message. Exception: for a delayed "
+    "message, a scheduled message or the half message of a transaction, the broker's answer to the send gives the position at which the "
+    "message waits. The message gets a new position when it enters its topic.",
     source=f"{STORED}; org.apache.rocketmq.common.message.MessageDecoder#createMessageId",
     mutants=("answer_names_wrong_place",),
 )

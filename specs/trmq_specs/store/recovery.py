@@ -416,8 +416,8 @@ def truncation_removes_the_tail(history: History) -> Witnesses:
     "P-REC-11",
     "A broker's message store starts again after any kind of stop. Exception: the message store may fail to start if a record was damaged "
     "on disk (P-REC-4). Exception: the message store may fail to start if another process is using the data directory (P-REC-8). "
-    "Exception: the message store refuses to start if files of the commit log are missing, or if the configured file sizes "
-    "(mappedFileSizeCommitLog, mappedFileSizeConsumeQueue) differ from those of the data directory.",
+    "Exception: the message store refuses to start if the configured file sizes (mappedFileSizeCommitLog, mappedFileSizeConsumeQueue) "
+    "differ from those of the data directory.",
     source=NONE_LOST,
     mutants=("truncation_keeps_the_marks",),
     faults=STOPS,

@@ -154,8 +154,8 @@ def full_disk_refuses_puts_only(history: History) -> Witnesses:
     "P-CLEAN-3",
     "The broker deletes no message before it expires (is older than fileReservedTime), unless the disk is so full that the broker must "
     "delete the oldest files of the commit log (usage above diskSpaceCleanForciblyRatio, or above diskSpaceWarningLevelRatio if that is "
-    "lower). Exception: a message stays in the commit log but becomes unreadable before fileReservedTime is over, if an operator deletes "
-    "or purges its topic, or if the topic has a shorter retention time of its own (P-KEEP-3, P-KEEP-5).",
+    "lower). Exception: a message stays in the commit log but becomes unreadable before fileReservedTime is over, if an operator purges "
+    "its topic, or if the topic has a shorter retention time of its own (P-KEEP-3, P-KEEP-5).",
     source="ref:store#8: fileReservedTime",
     mutants=("goes_an_hour_early", "any_pressure_takes_the_oldest"),
     upstream="uses the file's modification time, so copying a data directory resets the age of its messages (ref:store#S23)",
