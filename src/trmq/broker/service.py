@@ -240,7 +240,9 @@ class Broker(BrokerProcess, ReleasedBroker):
                     await self._load_and_serve(opened, self.mender, progress)
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
-            logger.warning("the message store is reopened: %s", first_cause(group))
+            logger.warning(
+                "the broker now closes its message store and opens it again by itself, to repair its indexes: %s", first_cause(group)
+            )
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_GRACE_S) as grace:
                 await service.close(grace)

@@ -1,6 +1,9 @@
 """The advice in errors about a store's files. Each remedy names a command, so that no operator edits or removes such a file by hand."""
 
-NEW_COPY = "if another broker is the master, run `trmq store resync STORE --master-too`; otherwise run `trmq store restore` with a backup"
+NEW_COPY = (
+    "if another broker is the master, run `trmq store resync STORE --master-too` (STORE is this broker's data directory; the master is "
+    "not changed); otherwise run `trmq store restore` with a backup"
+)
 COPY_OR_GIVE_UP = f"{NEW_COPY}, or `trmq store give-up STORE` to discard the damaged records"
 
 

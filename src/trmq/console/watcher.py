@@ -174,7 +174,10 @@ class Watcher:
             state.error = str(error)
         except Exception as error:  # a server of another version must not end the console and its history
             if not state.error:
-                logger.exception("the console cannot refresh its view of the %s, because a server's answer cannot be read", name)
+                logger.exception(
+                    "the console cannot refresh its view of the %s, because a server's answer cannot be read; the console keeps trying",
+                    name,
+                )
             state.error = f"an answer about the {name} cannot be read: {error!r}"
 
     async def _sample_brokers(self) -> None:

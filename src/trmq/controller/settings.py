@@ -57,7 +57,9 @@ def _changed(config: ControllerConfig, body: bytes) -> ControllerConfig:
     """Apply `key=value` lines. Raises `RemoteProtocolError` if one is refused."""
     if len(body) > CHANGE_CHARS_MAX:
         raise RemoteProtocolError(
-            f"a change of the configuration may have at most {CHANGE_CHARS_MAX} bytes", ResponseCode.INVALID_PARAMETER
+            f"a change of the configuration may have at most {CHANGE_CHARS_MAX} bytes: send only {UPDATABLE}, because no other setting "
+            "can change while a controller runs",
+            ResponseCode.INVALID_PARAMETER,
         )
     try:
         for entry in parse_properties(body.decode(errors="replace")):

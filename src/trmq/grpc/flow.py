@@ -42,7 +42,7 @@ BugHandler: TypeAlias = Callable[[str, Exception], None]
 
 def log_bug(work: str, error: Exception) -> None:
     """The `BugHandler` of a server: it goes on for its other clients."""
-    logger.error("%s has failed", work, exc_info=error)
+    logger.error("%s has failed with an unexpected error; the server keeps running", work, exc_info=error)
 
 
 def run(flow: Flow[None], owner: Owner, result: object = None) -> None:

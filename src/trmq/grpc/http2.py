@@ -286,7 +286,9 @@ class Channel:
                     self._host.send_now(self._stream, _SETTINGS)
                 self.close_soon(f"it does not speak gRPC ({errors.exceptions[0]}); a client of the remoting protocol needs the name server")
         except* Exception:  # a client must not be able to stop the server with a bug
-            log.exception("the connection from %s:%d has failed", *self.peer)
+            log.exception(
+                "the connection from %s:%d has failed with an unexpected error, and is closed; the server keeps running", *self.peer
+            )
         finally:
             self.closed = True
             self._take_end_for_answer()

@@ -233,7 +233,7 @@ class Service:
     def _fail(self, rpc: Rpc, call: Call, request: Any, error: Exception) -> Flow[None]:
         """Count and log a handler's error, and refuse the call. `request` is None if it was not decoded."""
         if not isinstance(error, TrmqError):
-            log.error("%s failed", rpc.name, exc_info=error)
+            log.error("%s failed with an unexpected error, so this call is refused; the server keeps running", rpc.name, exc_info=error)
         self._shared.meter.answered(rpc.name, code_of(error), cause_of(error), call)
         if rpc.handler is not None and rpc.actions is SUB and request is not None and lacks_right(error):
             self._note_denied(call, rpc.topic(request))

@@ -72,7 +72,7 @@ class Endpoint:
             try:
                 await self._collector.collect(text.writer_for)
             except Exception:  # monitoring must not stop its server
-                logger.exception("a scrape failed")
+                logger.exception("a scrape failed, and gets the HTTP status 500; the server keeps running")
                 return await exchange.say(HTTPStatus.INTERNAL_SERVER_ERROR, "the scrape failed: the server's log says why")
             return await exchange.send(HTTPStatus.OK, text.chunks())
 

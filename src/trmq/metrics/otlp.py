@@ -54,7 +54,12 @@ async def export(host: Host, config: MetricsConfig, collector: Collector, instan
             except Exception as error:  # monitoring must not stop its server
                 if not failing:
                     cause = error.details() if isinstance(error, grpc.Call) else repr(error)
-                    logger.warning("metrics do not reach %s (%s): check metricsGrpcExporterTarget and the collector", target, cause)
+                    logger.warning(
+                        "metrics do not reach %s (%s): check metricsGrpcExporterTarget and the collector; the server tries again at each "
+                        "export",
+                        target,
+                        cause,
+                    )
                 failing = True
 
 

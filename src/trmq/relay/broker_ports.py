@@ -159,7 +159,13 @@ class BrokerPorts:
         except ConfigError as error:
             if step not in self._failed:
                 ports = f"{main - VIP_STEP} and {main}"
-                log.error("clients cannot reach broker %d of %s, which needs the ports %s: %s", broker_id, name, ports, error)
+                log.error(
+                    "clients cannot reach broker %d of %s, which needs the ports %s: %s; the proxy tries again to open them",
+                    broker_id,
+                    name,
+                    ports,
+                    error,
+                )
             self._failed.add(step)
             return None
         self._failed.discard(step)

@@ -138,7 +138,11 @@ class Numbering:
         self._forbidding |= forbidding
         refusals = {server: error for server, error in failures.items() if server not in forbidding and not isinstance(error, NO_ANSWER)}
         for server in refusals.keys() - self._refusing:
-            log.warning("name server %s:%d does not record the groups' ports in its KV configuration: %s", *server, refusals[server])
+            log.warning(
+                "name server %s:%d does not record the groups' ports in its KV configuration: %s; the proxy keeps trying",
+                *server,
+                refusals[server],
+            )
         self._refusing = set(refusals)
         return bool(written or forbidding)
 

@@ -182,7 +182,11 @@ class Watch:
                     raise
                 # The proxy's file has missed a change of the brokers' secret. Its own clients can still be served.
                 notices.refuses_entry = True
-                log.warning("name server %s:%d does not tell other proxies about this proxy: %s", *server, error)
+                log.warning(
+                    "name server %s:%d does not tell other proxies about this proxy: %s; this proxy still serves its own clients",
+                    *server,
+                    error,
+                )
         return await call(self._remoting, address=server, code=code, fields={WITH_DOWN: "true"}, body=b"", timeout=API_TIMEOUT)
 
     def _failed(self, server: Address, error: TrmqError) -> None:
@@ -193,5 +197,5 @@ class Watch:
         if isinstance(error, RemoteRefused) and error.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
             problem = f"{server[0]}:{server[1]} is not a name server: give a name server's address to --namesrv"
         if server not in self._failures:
-            log.warning("%s", problem)
+            log.warning("%s; the proxy keeps asking it", problem)
         self._failures[server] = problem

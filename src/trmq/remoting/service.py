@@ -88,7 +88,11 @@ def failure(command: Command, error: Exception) -> bytes | None:
     """The error answer to a failed request. None for a one-way request."""
     code = error_code(error)
     if not isinstance(error, TrmqError):  # a bug, but a client must not be able to stop the server with it
-        log.error("request %d failed", command.code, exc_info=error)
+        log.error(
+            "request %d failed with an unexpected error (the number is the request code); the server keeps running",
+            command.code,
+            exc_info=error,
+        )
         return None if command.is_oneway else encode_response(command, code, remark=f"{type(error).__name__}: {error}")
     return None if command.is_oneway else encode_response(command, code, remark=str(error))
 

@@ -147,5 +147,5 @@ class Dispatcher:
         if isinstance(error, CorruptIndex):
             logger.warning("a consume queue is damaged and will be built again from the log: %s", error)
         elif isinstance(error, Unreadable):
-            logger.warning("an index cannot be read, so the message store is reopened: %s", error)
+            logger.warning("an index cannot be read, so the broker now closes its message store and opens it again by itself: %s", error)
         return repair_for(error, self._follower.store.confirm)

@@ -239,7 +239,7 @@ class Slave:
 
     def _set_problem(self, problem: str) -> None:
         if problem != self.problem and self._repeats.is_new(problem, self._clock()):
-            logger.warning("not following a master: %s", problem)
+            logger.warning("not following a master: %s; this slave keeps trying", problem)
         self.problem = problem
 
     async def finish(self) -> None:

@@ -171,7 +171,11 @@ class ConfigRequests:
                     await self._save(self._kv_file, content)
                 await trio.sleep(len(content) / SAVED_BYTES_A_SECOND)
             except (DiskFull, DiskFailed) as error:
-                log.warning("the list of broker groups is not saved, so a restart would forget those that are down: %s", error)
+                log.warning(
+                    "the list of broker groups is not saved, so a restart would forget those that are down: %s; the name server keeps "
+                    "trying to save it",
+                    error,
+                )
                 await trio.sleep(WRITE_AGAIN_S)
                 self._roster_changed.set()
 

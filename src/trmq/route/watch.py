@@ -106,7 +106,12 @@ class LivenessWatch:
                     self._registry.heartbeat(cluster, address, now)
             gone, notices = self._registry.expire(now)
             for live in gone:
-                log.warning("broker %s at %s was silent for %g s: removed", live.member.broker_name, live.member.address, live.timeout)
+                log.warning(
+                    "broker %s at %s was silent for %g s: removed from the routes until it registers again",
+                    live.member.broker_name,
+                    live.member.address,
+                    live.timeout,
+                )
                 if isinstance(live.link, Connection):
                     live.link.close_soon("no heartbeat")
             self._tell(notices)

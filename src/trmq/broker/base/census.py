@@ -265,10 +265,10 @@ class Census:
         first = offsets[0]
         count = offsets[-1] + 1 - first
         if index is None or len(units := bytes(index.units(first, count))) < count * UNIT_SIZE:
-            raise CorruptRecord("a waiting record has expired")
+            raise CorruptRecord("a waiting message is not counted, because its consume queue no longer has it")
         starts, sizes, codes = zip(*[UNIT.unpack_from(units, (offset - first) * UNIT_SIZE) for offset in offsets], strict=True)
         if min(starts) < log.min_phy or max(starts) >= log.max_phy or min(sizes) <= 0:
-            raise CorruptRecord("a waiting record has expired")
+            raise CorruptRecord("a waiting message is not counted, because the commit log no longer has it")
         records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)
         found = zip(offsets, records, starts, codes, strict=True)
         return [(offset, self._judge(part, record, offset, phy, code)) for offset, record, phy, code in found]

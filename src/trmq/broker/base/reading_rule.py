@@ -91,7 +91,9 @@ def _repeat_failed_read(disk: Disk) -> None:
             with closing(disk.open_read(noted[2])) as file:
                 file.read_at(*noted[:2])
     except Unreadable as error:
-        logger.warning("%s; the same error stopped the broker before this start: %s", error, remedy(noted[2] if noted else ""))
+        logger.warning(
+            "%s; the start goes on, but the same error stopped the broker before this start: %s", error, remedy(noted[2] if noted else "")
+        )
         return
     except (TrmqError, OSError) as error:  # the note alone must not prevent a start
         logger.debug("the failed read cannot be repeated: %s", error)
@@ -112,7 +114,7 @@ async def must_read(disk: Disk, read: Callable[[], T], *, is_patient: bool = Tru
             return await loaded(disk, read, is_patient=is_patient)
         except TooManyFiles as error:
             if not told:
-                logger.warning("the broker waits, because it %s", error)
+                logger.warning("the broker waits, because it %s; it tries again by itself", error)
             told = True
         await trio.sleep(SPACE_RETRY_S)  # no event reports a free descriptor
 

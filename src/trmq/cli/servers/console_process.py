@@ -54,7 +54,9 @@ async def supervise(node: NodePlan) -> None:
             await supervisor.start()
             await trio.sleep_forever()
     except* OSError as errors:  # the broker goes on
-        logger.error("the console cannot be started (%s): run `trmq console` yourself", errors.exceptions[0])
+        logger.error(
+            "the console cannot be started (%s): run `trmq console` yourself; the broker goes on without the console", errors.exceptions[0]
+        )
 
 
 def _changed(member: NodeProcess) -> None:

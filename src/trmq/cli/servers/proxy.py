@@ -152,7 +152,11 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
         except ConfigError as error:
             if logged != str(error):
                 logged = str(error)
-                logger.warning("the proxy continues to use its current password: %s", error)
+                logger.warning(
+                    "the proxy cannot read its secretKey again, so it continues to use its current password for its requests to the "
+                    "cluster: %s",
+                    error,
+                )
             continue
         if found != user:
             user = found

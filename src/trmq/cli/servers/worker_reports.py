@@ -83,7 +83,9 @@ class Watchdog:
                 self._missed[worker] += 1
                 if self._missed[worker] == MISSED_REPORTS_MAX:
                     hung_s = MISSED_REPORTS_MAX * REPORT_S
-                    logger.error("the %s has not responded for %g s, so it is killed", self._kind, hung_s, extra={"group": worker})
+                    logger.error(
+                        "the %s has not responded for %g s, so it is killed and restarted", self._kind, hung_s, extra={"group": worker}
+                    )
                     kill(worker)
 
 

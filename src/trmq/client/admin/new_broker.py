@@ -33,7 +33,8 @@ async def introduce_groups(instance: Instance, groups: BrokerGroups, topic: str,
         pass  # it is new everywhere
     except TrmqError as error:
         logger.warning(
-            "the metrics of %s lack the lag of stopped consumer groups in topic %s until those groups run again: %s",
+            "the topic was created at %s, but the stopped consumer groups of topic %s could not be registered there, so the metrics "
+            "there lack the lag of these groups until they run again; no action is needed: %s",
             ", ".join(new_masters),
             topic,
             error,

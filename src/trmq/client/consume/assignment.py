@@ -232,7 +232,8 @@ class Assignment:
             except TrmqError as error:
                 logger.log(
                     log_level(error),
-                    "the broker has lost messages of %s, and the offset at which to continue is not known yet: %s",
+                    "the broker has lost messages of %s, and the offset at which to continue is not known yet, so the consumer takes the "
+                    "queue again without storing a new offset: %s",
                     cache.queue,
                     error,
                 )
@@ -339,7 +340,11 @@ class Assignment:
         try:
             await ask_together([cache for cache in changed if not self.is_ours(cache) or self._has_next_owner(cache)], check)
         except TrmqError as error:
-            logger.log(log_level(error), "offsets are not committed now: %s", error)
+            logger.log(
+                log_level(error),
+                "offsets are not committed now, so messages may be delivered again unless a later commit succeeds: %s",
+                error,
+            )
             return
         told = {cache.queue: cache.commit_offset for cache in changed if not cache.dropped}  # the check may have dropped some
         if not told:
@@ -476,7 +481,8 @@ class Assignment:
             except TrmqError as error:
                 logger.log(
                     log_level(error),
-                    "the offset of the finished messages of %s could not be committed after its lock was lost: %s",
+                    "the offset of the finished messages of %s could not be committed after its lock was lost, so these messages may be "
+                    "delivered again: %s",
                     queue,
                     error,
                 )

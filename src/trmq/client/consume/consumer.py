@@ -343,7 +343,13 @@ class Consumer(Controls, Generic[V]):
 
         If our offset is beyond the end, Apache's brokers name the end. trmq's brokers name the offset at which the two logs diverge.
         """
-        logger.warning("the offset of %s was moved from %d to %d by the broker", cache.queue, cache.pull_offset, to)
+        logger.warning(
+            "the offset of %s was moved from %d to %d by the broker, because it was reset or lay outside the queue: the consumer "
+            "continues at the new offset",
+            cache.queue,
+            cache.pull_offset,
+            to,
+        )
         if to > cache.pull_offset and not reset:
             cache.add((), to)  # keep the cached messages: the broker has deleted them, and those up to `to`
             return

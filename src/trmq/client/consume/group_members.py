@@ -46,7 +46,13 @@ async def group_members(instance: Instance, group: str, route: TopicRoute, on_co
     for attempt in range(2):
         answers, failures = await ask_each(asked, ask)
         for address, error in failures.items():
-            logger.log(log_level(error), "the consumers of group %s could not be listed at %s: %s", group, address, error)
+            logger.log(
+                log_level(error),
+                "the consumers of group %s could not be listed at %s, so this rebalance goes on without that broker's answer: %s",
+                group,
+                address,
+                error,
+            )
             instance.health.suspect(address)
             instance.refresh_soon(route.topic)
         asked = list(answers)

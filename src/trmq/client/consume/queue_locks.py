@@ -176,7 +176,13 @@ class LockKeeper:
         _, failures = await ask_each(some, renew)
         late = []
         for name, error in failures.items():
-            logger.log(log_level(error), "locks at broker %s not renewed: %s", name, error)
+            logger.log(
+                log_level(error),
+                "locks at broker %s not renewed: %s; the consumer tries again, and stops reading these queues while their locks are "
+                "expired",
+                name,
+                error,
+            )
             for cache in some[name]:
                 self._holder.lock_not_renewed(cache)
                 if self._locks.holds(cache.lease):

@@ -198,7 +198,12 @@ class Rebalancer:
             self._missing.add(topic)
             logger.warning("topic %s does not exist (yet); the consumer of group %s waits for it", topic, self._options.group)
         else:
-            logger.log(logging.DEBUG if topic in self._missing else log_level(error), "no queues of %s yet: %s", topic, error)
+            logger.log(
+                logging.DEBUG if topic in self._missing else log_level(error),
+                "no queues of %s yet: %s; the consumer tries again by itself",
+                topic,
+                error,
+            )
 
     def _unlock_unused(self, topic: str, mine: Iterable[MessageQueue], nursery: trio.Nursery) -> None:
         """Unlock the queues that went to another member before this one started them."""
@@ -213,7 +218,13 @@ class Rebalancer:
         there = [name for name in free if self._assignment.can_ask(topic, name)]
         taken, failures = await ask_each(there, lambda name: self._take_of_one(topic, free[name]))
         for name, error in failures.items():
-            logger.log(log_level(error), "the queues of %s at broker %s are not consumed here yet: %s", topic, name, error)
+            logger.log(
+                log_level(error),
+                "the queues of %s at broker %s are not consumed here yet: %s; the consumer tries again by itself",
+                topic,
+                name,
+                error,
+            )
         return sum(len(free[name]) for name in there if taken.get(name)) == len(queues)
 
     async def _take_of_one(self, topic: str, queues: Sequence[MessageQueue]) -> bool:

@@ -374,7 +374,12 @@ def _note_answer(conn: Connection, answer: Command, groups: frozenset[str] | Non
     if answer.code != ResponseCode.SUCCESS:
         level = logging.WARNING if is_denied(answer.code, answer.remark) and not session.refused_heartbeat else logging.INFO
         session.refused_heartbeat = True
-        logger.log(level, "a heartbeat was refused: %s (code %d)", answer.remark, answer.code)
+        logger.log(
+            level,
+            "a heartbeat was refused: %s (code %d); the client goes on, and keeps sending heartbeats to that broker",
+            answer.remark,
+            answer.code,
+        )
     elif groups is not None:
         session.introduced = groups if whole else groups | session.introduced
 

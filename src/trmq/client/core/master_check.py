@@ -133,7 +133,9 @@ class MasterCheck:
                 del self._told_at[group]
         for group, report in self.unreached.items():
             if group not in self._told_at:
-                logger.warning("this proxy does not reach the master of %s: %s", group, report.error)
+                logger.warning(
+                    "this proxy does not reach the master of %s: %s; the proxy keeps checking, and starts no failover", group, report.error
+                )
             if now >= self._told_at.get(group, -inf) + RENEW_S:
                 value = msgspec.json.encode(report).decode()
                 self._told_at[group] = now

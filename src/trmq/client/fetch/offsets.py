@@ -278,7 +278,13 @@ class BrokerOffsets:
 
         _, failures = await ask_each(some, commit_at)
         for name, error in failures.items():
-            logger.log(log_level(error), "offsets of group %s not committed at broker %s: %s", self._group, name, error)
+            logger.log(
+                log_level(error),
+                "offsets of group %s not committed at broker %s, so messages may be delivered again unless a later commit succeeds: %s",
+                self._group,
+                name,
+                error,
+            )
         return stored
 
     async def _commit_one(self, queue: MessageQueue, offset: int, trail: Trail | None, confirmed: bool) -> bool:

@@ -234,7 +234,12 @@ class LiteRequests(PopRequests):
                 at = at + record.size
         if not found:
             raise problem
-        logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
+        logger.warning(
+            "group %s has popped a damaged record at broker %s, and the application does not get that record: %s",
+            self.group,
+            broker,
+            problem,
+        )
         return found
 
     async def ack(self, messages: list[Delivery], timeout: float) -> None:

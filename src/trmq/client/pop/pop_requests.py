@@ -155,7 +155,12 @@ class PopRequests:
         if problem is not None:
             if not messages:
                 raise problem
-            logger.warning("group %s has popped a damaged record at broker %s: %s", self.group, broker, problem)
+            logger.warning(
+                "group %s has popped a damaged record at broker %s, and the application does not get that record: %s",
+                self.group,
+                broker,
+                problem,
+            )
         return messages
 
     async def ack(self, messages: list[Delivery], timeout: float) -> None:

@@ -171,14 +171,20 @@ class Checkers:
         try:
             (message,) = decode_received(bytes(command.body), header.bname or "", Received)
         except (CorruptRecord, ValueError) as error:
-            logger.warning("a broker's check of transaction %s cannot be read: %s", header.msg_id, error)
+            logger.warning(
+                "a broker's check of transaction %s cannot be read, so this producer does not answer that check: %s", header.msg_id, error
+            )
             return
         set_namespace([message], self._instance.namespace)
         group = message.properties.get(PRODUCER_GROUP, "")
         # A half message of an earlier release is in the default group itself. Without an answer, the broker would discard it.
         of_topic = self.by_group.get(self._group_for(group, message.full_topic))
         if not (entries := of_topic or self.by_group.get(group)):
-            logger.warning("a broker asks for the outcome of transaction %s, but this producer has no checker for it", message.message_id)
+            logger.warning(
+                "a broker asks for the outcome of transaction %s, but this producer has no checker for it: it does not answer, and the "
+                "transaction stays undecided",
+                message.message_id,
+            )
         elif message.message_id not in self._running and self._waiting_bytes < WAITING_BYTES_MAX:
             entry = next((each for each in reversed(entries) if each.name == message.properties.get(CHECKER)), entries[-1])
             own = bool(of_topic) and message.properties.get(CHECKER, entry.name) == entry.name
@@ -222,4 +228,9 @@ class Checkers:
             )
             connection.oneway(RequestCode.END_TRANSACTION, answer)
         elif found is not None:
-            logger.error("the checker returned %.80r for transaction %s: return True, False or None", found, key)
+            logger.error(
+                "the checker returned %.80r for transaction %s: return True, False or None; the transaction stays undecided, and the "
+                "broker will ask again",
+                found,
+                key,
+            )

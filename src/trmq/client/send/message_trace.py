@@ -116,7 +116,9 @@ class MessageTrace:
 
     def _dropped(self, reason: object) -> None:
         level = logging.DEBUG if self._warned else logging.WARNING
-        logger.log(level, "records for the trace topic %s are dropped: %s", self._topic, reason)
+        logger.log(
+            level, "records for the trace topic %s are dropped: %s; the traced messages themselves are not affected", self._topic, reason
+        )
         self._warned = True
 
     async def _run(self) -> None:

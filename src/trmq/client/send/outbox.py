@@ -334,7 +334,10 @@ class Outbox:
         """
         if (now := trio.current_time()) >= self._warn_at:
             self._warn_at = now + WARN_S
-            text = "an enqueued message is stored in %s, but with the status %s; result() tells the status of each message"
+            text = (
+                "an enqueued message is stored in %s, but with the status %s, so it may not be on the disk or at a slave yet; result() "
+                "tells the status of each message"
+            )
             logger.warning(text, result.queue, result.status.name)
 
     def _give_up(self) -> None:

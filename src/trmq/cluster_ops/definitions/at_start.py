@@ -111,7 +111,7 @@ class StartFile:
             # The first master may hand over at once, to the preferred voter or to spread the masters. Its successor applies no file.
             if tries == TRIES_MAX or not forwards():
                 outcome = "not applied" if isinstance(error, ConfigError) else "not applied completely, so run `trmq cluster apply`"
-                logger.error("the definitions are %s: %s", outcome, error)
+                logger.error("the broker goes on serving, but the definitions are %s: %s", outcome, error)
                 return
             await trio.sleep(AGAIN_S)
 

@@ -113,5 +113,8 @@ async def _despite_silence(topics: Sequence[str], remove: Callable[[str], Awaita
 
     await ask_together(topics, remove_one)
     if errors:
-        text = "%d topics (the first is %s) are deleted, but a server that does not respond may keep their routes (%s)"
+        text = (
+            "%d topics (the first is %s) are deleted, but a server that does not respond may keep their routes (%s): if so, delete "
+            "these topics again"
+        )
         logger.warning(text, len(topics), topics[0], errors[0])

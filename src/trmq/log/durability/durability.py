@@ -341,7 +341,9 @@ class Truncation:
             raise
         if damage is not None:
             self._durability.failure = ReopenNeeded
-            raise ReopenNeeded(f"the message store must be opened again after the truncation at {self._at}: {damage}")
+            raise ReopenNeeded(
+                f"the truncation of the commit log at offset {self._at} cannot finish until the message store is opened again: {damage}"
+            )
         # Appends stay refused if copied records below `at` are not dispatched yet.
         store.follows = store.confirm < self._at
 

@@ -55,7 +55,14 @@ def read_names(lite: LiteTopics, topic: str, queue_id: int, offset: int) -> tupl
                 found.append((record.queue_offset, record.properties.get(LITE_TOPIC, "")))
             at = record.queue_offset + 1
     except CorruptRecord as error:  # a record that cannot be decoded must not hide the lite topics behind it
-        logger.error("offset %d in queue %d of %s belongs to no lite topic (%s): run `trmq store check`", at, queue_id, topic, error)
+        logger.error(
+            "offset %d in queue %d of %s belongs to no lite topic (%s), because its record cannot be decoded, and is skipped: run `trmq "
+            "store check`",
+            at,
+            queue_id,
+            topic,
+            error,
+        )
         return found, at + 1
     return found, pull.next_offset
 

@@ -189,7 +189,7 @@ class Revival:
             broker.put(PutRequest.copy_of(message, retries.topic, 0, own, reconsume_times=times))
         except MessageIllegal as error:
             logger.error(
-                "message %d in queue %d of %s cannot be delivered again to consumer group %s: %s",
+                "message %d in queue %d of %s cannot be delivered again to consumer group %s, so this retry is dropped: %s",
                 offset,
                 point.queue_id,
                 topic,

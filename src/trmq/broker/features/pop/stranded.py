@@ -146,7 +146,8 @@ class StrandedRetries:
                             await with_room(partial(self._move_next, place))
                         except (CorruptRecord, Damaged, MessageIllegal, RemoteProtocolError, *UNUSABLE) as error:
                             logger.warning(
-                                "the retries in %s cannot be moved now to the retry topic that the consumers of group %s read: %s",
+                                "the retries in %s cannot be moved now to the retry topic that the consumers of group %s read, so they "
+                                "stay where they are: %s",
                                 place.topic,
                                 group,
                                 error,

@@ -211,7 +211,7 @@ class Worker:
         """Count a timer that cannot be delivered. Only the 1st, 2nd, 4th, 8th and so on is logged."""
         self._outlet.lost += 1
         if self._outlet.lost.bit_count() == 1:
-            logger.error("a scheduled message cannot be delivered: %s (%d so far)", why, self._outlet.lost)
+            logger.error("a scheduled message cannot be delivered: %s (%d so far); it is dropped", why, self._outlet.lost)
 
     def _put_real(self, message: StoredMessage) -> None:
         """Append a due timer to its real topic, unless it is cancelled.

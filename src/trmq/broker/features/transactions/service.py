@@ -362,7 +362,10 @@ class Transactions(Feature):
         self._close(ledger, half.identity(message), message.queue_offset, State.DISCARDED)
         if (count := self.counts[State.DISCARDED]).bit_count() == 1:
             group = message.properties.get(PRODUCER_GROUP)
-            text = "a transaction of group %.255r had no outcome after %d checks and was moved to %s (%d so far): check its producers"
+            text = (
+                "a transaction of group %.255r had no outcome after %d checks and was moved to %s (%d so far), so its message is not "
+                "delivered: check its producers"
+            )
             logger.warning(text, group, checks, CHECK_MAX_TOPIC, count)
 
     def _open_ops(self) -> None:

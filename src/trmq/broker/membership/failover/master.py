@@ -192,7 +192,9 @@ class ElectedMaster(MasterRole):
         return None
 
     def give_way(self, address: str) -> None:
-        logger.warning("the broker at %s is the master of %s now", address, self._broker.config.broker_name)
+        logger.warning(
+            "the broker at %s is the master of %s now, so this broker stops serving as the master", address, self._broker.config.broker_name
+        )
         self._failover.resign(self._rule)
 
     async def hand_over(self) -> None:

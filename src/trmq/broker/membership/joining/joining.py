@@ -150,8 +150,11 @@ class Joining:
         for address in (self.master, ha):  # a name server does not check the addresses that a broker registers
             try:
                 parse_address(address)
-            except ConfigError as error:
-                raise CannotFollow(f"the master of broker {config.broker_name} cannot be reached: {error}") from None
+            except ConfigError:
+                raise CannotFollow(
+                    f"the master of broker {config.broker_name} cannot be reached: it has registered {address!r} at the name server, which "
+                    "is not an address of the form host:port; check brokerIP1 and brokerIP2 at the master"
+                ) from None
         return ha, known is not None
 
     async def _joined_master(self, ha: str, answer: Command) -> MasterAddress:

@@ -118,7 +118,10 @@ async def _give_up(opened: OpenStore, place: Place) -> str:
     log = store.log
     first = log.segments[0]
     if place.has_vanished and (place.start, place.end) == (first.base, first.end) and await opened.store_service.cleaner.drop_lost(first):
-        return f"given up: the log now begins after {first.path}"
+        return f"given up: the log now begins after {first.path}, because that file is missing; its messages are lost"
     path = await give_up(log, await _loss_at(store, place), store.now_ms())
     log.damage.remove(place)
-    return f"given up: {path} in the data directory keeps the damaged bytes"
+    return (
+        f"given up: {path} in the data directory keeps the damaged bytes; their records are discarded from the log, so consumers do not "
+        "get them"
+    )

@@ -95,7 +95,7 @@ async def truncate_log(opened: OpenStore, cut: TruncationNeeded) -> None:
             remedy = IF_UNREADABLE if isinstance(error, (Unreadable, Damaged)) else "free some space on the disk"
             pause_s = ELECTED_RETRY_S if broker.config.elects and cut.diverged else RETRY_S
             broker.rounds.truncation_failure = trio.current_time() + pause_s, f"{error}; {remedy}"
-            logger.error("the log could not be truncated at offset %d: %s", cut.at, error)
+            logger.error("the log could not be truncated at offset %d: %s; the broker tries again by itself", cut.at, error)
         if isinstance(error, ReopenNeeded):
             raise
 

@@ -284,7 +284,8 @@ def _tell_of_wait(broker: BrokerProcess, found: Inspection, damaged: list[str], 
     for path in damaged:
         text = (
             f"{path} in the data directory is damaged or missing, and {problem}, so this broker waits: start another broker of the group "
-            f"that has the file; or stop this broker, and {forget(path)} to go on without the file's last changes"
+            f"that has the file; or stop this broker, and {forget(path)} to go on without the file's last changes (STORE is the data "
+            "directory)"
         )
         if found.state(path) is State.ALTERED and SMALL_FILES[path].mend is Mend.FROM_MEMBER:
             text += (

@@ -150,5 +150,7 @@ async def _ask_for_file(client: RemotingClient, config: BrokerConfig, address: s
     fields = {"clusterName": config.broker_cluster_name, "brokerName": config.broker_name, "path": path}
     answer = await client.request(address, RequestCode.TRMQ_GET_TABLE, fields, timeout=timeout_s)
     if answer.code != ResponseCode.SUCCESS or not answer.ext.get(TABLES_BELOW, "").isdecimal():
-        raise RemoteProtocolError(answer.remark or "it did not send the file, perhaps because it has finished its start meanwhile")
+        raise RemoteProtocolError(
+            answer.remark or "the asked broker did not send the file, perhaps because it has finished its start meanwhile"
+        )
     return answer

@@ -29,7 +29,7 @@ def table_file(broker: BrokerProcess, command: Command) -> bytes:
         raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
     found = Inspection(broker.host.disk, config)
     if not found.group.slaves or found.group.awaits_tables:
-        raise RemoteProtocolError("it has never had the broker group's metadata", ResponseCode.SERVICE_NOT_AVAILABLE)
+        raise RemoteProtocolError("the asked broker has never had the broker group's metadata", ResponseCode.SERVICE_NOT_AVAILABLE)
     path = command.ext.get("path", "")
     text = _sound_text(found, path) if path else b""
     return encode_response(command, ResponseCode.SUCCESS, {TABLES_BELOW: str(tables_below(broker))}, body=text)
@@ -39,11 +39,11 @@ def _sound_text(found: Inspection, path: str) -> bytes:
     if path not in SHARED:
         raise RemoteProtocolError("this broker has no such metadata file", ResponseCode.QUERY_NOT_FOUND)
     if found.is_damaged(path):
-        raise RemoteProtocolError(f"its own {path} is damaged", ResponseCode.SERVICE_NOT_AVAILABLE)
+        raise RemoteProtocolError(f"the asked broker's own {path} is damaged", ResponseCode.SERVICE_NOT_AVAILABLE)
     try:
         return found.sound_text(path) or b""
     except StoreMismatch:
-        raise RemoteProtocolError(f"it cannot read its own {path}", ResponseCode.SERVICE_NOT_AVAILABLE) from None
+        raise RemoteProtocolError(f"the asked broker cannot read its own {path}", ResponseCode.SERVICE_NOT_AVAILABLE) from None
 
 
 def tables_below(broker: BrokerProcess) -> int:

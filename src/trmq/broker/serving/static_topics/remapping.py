@@ -110,7 +110,7 @@ async def _try_to_finish(round_: Round, mapping: QueueMapping, number: int, fail
         failed.add(parts[-2].bname)
         logger.warning(
             "consumers of queue %d of the static topic %s must wait, because the queue's move from broker group %s cannot be finished "
-            "yet: %s",
+            "yet (this broker keeps trying): %s",
             number,
             topic,
             parts[-2].bname,
@@ -150,7 +150,7 @@ async def _spread_epoch(round_: Round, topic: str) -> bool:
     except (TrmqError, OSError) as error:
         logger.warning(
             "mqadmin cannot change the static topic %s until broker group %s has the new epoch (version) of the topic's mapping, and "
-            "a request to that broker group failed: %s",
+            "a request to that broker group failed (this broker keeps trying): %s",
             topic,
             name,
             error,

@@ -111,7 +111,10 @@ class Sweep:
 
     def _check_role(self) -> None:
         if not may_sweep(self._opened):
-            raise RemoteProtocolError("this broker is not the working master any more", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                "the cleanup of unused groups and topics has stopped, because this broker no longer serves as the master",
+                ResponseCode.SYSTEM_BUSY,
+            )
 
     def _is_offline(self, group: str) -> bool:
         """Whether the group has no consumer. A system group, and one that a rule of retention names, never counts as offline."""
@@ -239,7 +242,9 @@ class Sweep:
         waiting = await census_of(self._round, "timers", COUNT_S)
         found = list[str]()
         if waiting.uncounted:
-            raise RemoteProtocolError("the waiting retries are not counted yet", ResponseCode.SYSTEM_BUSY)
+            raise RemoteProtocolError(
+                "the cleanup of unused topics has stopped, because the waiting retries are not counted yet", ResponseCode.SYSTEM_BUSY
+            )
         deletions = 0
         async for topic in paced(candidates, self._pace):
             has_queues = topic in self._queue_ids
@@ -333,7 +338,9 @@ class Sweep:
             # The group has returned during the commit, and its message has joined an open write. The next master applies the deletion
             # from the log, which keeps that message.
             if not self._is_empty(topic):
-                raise RemoteProtocolError(f"{topic} got a message during its removal", ResponseCode.SYSTEM_BUSY)
+                raise RemoteProtocolError(
+                    f"the cleanup keeps the topic {topic}, because it got a message during its removal", ResponseCode.SYSTEM_BUSY
+                )
             config = broker.topics.table[topic]
             is_wanted = not self._is_unused(topic)
             remove_offsets()

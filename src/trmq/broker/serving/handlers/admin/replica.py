@@ -98,7 +98,10 @@ def change_role(round_: Round, conn: Connection, command: Command) -> Answer:
 def reset_flush_offset(round_: Round, conn: Connection, command: Command) -> Answer:
     """Refuse this request at a slave, and ignore it at a master. Apache's slave stores the offset, for acting as the master."""
     if round_.broker.is_slave:
-        remark = "a trmq slave keeps no flush offset of its master, because it never acts as the master: use `trmq ha promote`"
+        remark = (
+            "a trmq slave keeps no flush offset of its master, because only Apache's enableSlaveActingMaster needs that offset: nothing "
+            "is to be reset. If you want to make this slave the master, use `trmq ha promote`"
+        )
         raise RemoteProtocolError(remark, ResponseCode.REQUEST_CODE_NOT_SUPPORTED)
     return encode_response(command, ResponseCode.SUCCESS)
 

@@ -60,7 +60,8 @@ def parent_topic(topics: TopicTable, topic: str) -> TopicConfig:
     """Return the configuration of a parent topic. Raises `RemoteProtocolError` if the topic is missing, or is not of the type LITE."""
     config = topics.get(topic)
     if config is None:
-        raise RemoteProtocolError(f"topic[{topic[:127]}] not exist, apply first please!", ResponseCode.TOPIC_NOT_EXIST)
+        remark = f"topic[{topic[:127]}] not exist, apply first please! Create the topic with the attribute message.type=LITE"
+        raise RemoteProtocolError(remark, ResponseCode.TOPIC_NOT_EXIST)
     if config.attributes.get("message.type") != "LITE":
         raise invalid(f"topic {topic} has no lite topics: give it the attribute message.type=LITE")
     return config

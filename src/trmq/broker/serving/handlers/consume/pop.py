@@ -117,7 +117,9 @@ def peek_message(round_: Round, conn: Connection, command: Command) -> Answer:
 def notification(round_: Round, conn: Connection, command: Command) -> Answer:
     """Answer whether a pop would find a message. The request is held until there is one, or until its polling time ends."""
     if command.ext.get("isLiteConsumer") == "true":  # the answer would be about the parent topic's queues
-        raise invalid("a lite consumer cannot ask for a notification: let its pop wait instead")
+        raise invalid(
+            "a lite consumer cannot ask for a notification: let its pop wait instead, by sending the pop request with a pollTime above 0"
+        )
     header = command.header(Notification)
     asked = PopMessage(
         header.consumer_group,
