@@ -29,7 +29,8 @@ may last longer than the retention time. The affected broker then copies the mas
   makes other brokers the voters without the help of a master. A forced switch counts as a fault that the group does not survive. The page
   `sites` says what is promised after a forced switch.
 - The clauses of this page promise nothing about records under `allAckInSyncStateSet=false` or `enableElectUncleanMaster=true`, or about a
-  send with `WAIT=false`.
+  send with `WAIT=false`, with which the producer asks the master not to wait.
+- A broker need not have a message, and a consumer need not get it, after retention has deleted that message.
 - In controller mode, a broker group may have no master while every member of its SyncStateSet (the master and the slaves that are in sync
   with it) is down, or after all members have lost their disks. Under Apache's controller, a new master is the only member of the set until
   a slave has caught up. That is so even if the new master never begins to serve.
@@ -436,10 +437,7 @@ def equal_epochs_have_equal_bytes(history: History) -> Witnesses:
     "P-EL-4",
     "If a send got a success code (such as SEND_OK), every broker of the broker group has the message in its queue at the end of the test "
     "run. The message has the queue offset and the log offset that the master's answer named. This requires that the broker group survives "
-    "the faults after the send (the page `elections` lists the faults that a group survives). Exception: a broker need not have a message "
-    "that retention has deleted. Exception: the promise does not apply to a message with the property WAIT=false, with which the producer "
-    "asks the master not to wait. Exception: in controller mode, the promise does not apply under allAckInSyncStateSet=false or "
-    "enableElectUncleanMaster=true.",
+    "the faults after the send (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4, #P-EP-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), nor after power cuts under DLedger (ref:ha#H28)",
     modes=ELECTED,
@@ -466,8 +464,7 @@ def acknowledged_is_kept(history: History) -> Witnesses:
     "P-EL-5",
     "If a consumer has read a record from a master or a slave, the record is still in the queue at the end of the test run, with the same "
     "queue offset and log offset. This requires that the broker group survives the faults after the read (the page `elections` lists the "
-    "faults that a group survives). Exception: a record need not be in the queue after retention has deleted it. Exception: in controller "
-    "mode, the promise does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
+    "faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-5, #P-RAFT-7, #P-SSS-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), and DLedger commits old records by count (ref:ha#H30)",
     modes=ELECTED,
@@ -493,8 +490,7 @@ def read_is_kept(history: History) -> Witnesses:
     "In Raft mode, a majority of the voters has a record when the producer gets a success code (such as SEND_OK) for that record. Under "
     "SYNC_FLUSH, the copies of these voters are durable. Exception: a broker that has lost data (by a lost disk, or a power cut under "
     "ASYNC_FLUSH), or has a damaged log, counts as having an acknowledged record until all faults have ended and all brokers have caught "
-    "up. This requires that the broker group survives its faults (the page `elections` lists the faults that a group survives). Exception: "
-    "the promise does not apply to a message with the property WAIT=false, with which the producer asks the master not to wait.",
+    "up. This requires that the broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -518,9 +514,7 @@ def a_majority_has_it(history: History) -> Witnesses:
     "record, from the moment at which it is added to the set. Under SYNC_FLUSH, the member's copy is durable. Exception: a member of the "
     "SyncStateSet may lack an acknowledged record if the member has lost data (by a lost disk, or a power cut under ASYNC_FLUSH), or its "
     "log was damaged, since the last moment at which no fault was active and all brokers had caught up. This requires that the broker "
-    "group survives its faults (the page `elections` lists the faults that a group survives). Exception: the promise does not apply to a "
-    "message with the property WAIT=false, with which the producer asks the master not to wait. Exception: the promise does not apply "
-    "under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
+    "group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-SSS-2",
     upstream="the master stops waiting for a slave before the controller has removed it (ref:ha#H17)",
     modes=CONTROLLER,
@@ -585,9 +579,7 @@ def the_set_changes_in_order(history: History) -> Witnesses:
     "After a new master has begun to serve, no master of an earlier epoch (an earlier election) gives a success code (such as SEND_OK) to "
     "a send that begins later. Exception: a master of an earlier epoch may give a success code to a retry whose first copy it has already "
     "committed (P-EL-4). Exception: a master of an earlier epoch may give success codes if an operator has replaced the voters in a forced "
-    "switch (`trmq ha switch --force`), and this master has not heard of the switch (P-SITE-3). Exception: the promise does not apply to a "
-    "message with the property WAIT=false, with which the producer asks the master not to wait. Exception: in controller mode, the promise "
-    "does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
+    "switch (`trmq ha switch --force`), and this master has not heard of the switch (P-SITE-3).",
     source="ref:ha-semantics#P-FENCE-1, #P-FENCE-2",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -635,10 +627,7 @@ def the_group_heals(history: History) -> Witnesses:
 @clause(
     "P-EL-11",
     "A consumer group eventually gets every message whose send got a success code (such as SEND_OK). This requires that the broker group "
-    "survives the faults after the send (the page `elections` lists the faults that a group survives). Exception: a consumer group need "
-    "not get a message that retention has deleted, that its filter excludes, or that lies before the offset at which the group starts. "
-    "Exception: the promise does not apply to a message with the property WAIT=false, with which the producer asks the master not to wait. "
-    "Exception: in controller mode, the promise does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
+    "survives the faults after the send (the page `elections` lists the faults that a group survives).",
     source="ref:articles#consuming",
     kind="eventually",
     modes=ELECTED,
@@ -701,9 +690,7 @@ def answered_changes_are_kept(history: History) -> Witnesses:
     "When a slave truncates its log, it never removes its copy of a record whose send got a success code (such as SEND_OK). This requires "
     "that the broker group survives the faults after the send (the page `elections` lists the faults that a group survives). Exception: a "
     "slave may remove acknowledged records in order to copy them from its master again, if its own log is damaged or lacks the broker "
-    "group's older records. Exception: a slave deletes its whole log if that log ends before its master's log begins. Exception: the "
-    "promise does not apply to a message with the property WAIT=false, with which the producer asks the master not to wait. Exception: in "
-    "controller mode, the promise does not apply under allAckInSyncStateSet=false or enableElectUncleanMaster=true.",
+    "group's older records. Exception: a slave deletes its whole log if that log ends before its master's log begins.",
     source="ref:ha-semantics#P-EP-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=ELECTED,
@@ -760,8 +747,7 @@ def a_sound_master_stays(history: History) -> Witnesses:
     "In controller mode, at least inSyncReplicas brokers have a record when the producer gets its SEND_OK. Exception: a broker that has "
     "lost data (by a lost disk, or a power cut under ASYNC_FLUSH) counts as having an acknowledged record until all faults have ended and "
     "all brokers have caught up. This requires that the broker group survives its faults (the page `elections` lists the faults that a "
-    "group survives). Exception: the promise does not apply to a message with the property WAIT=false, with which the producer asks the "
-    "master not to wait.",
+    "group survives).",
     source="ref:ha#4.6",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=CONTROLLER,
@@ -838,8 +824,7 @@ def a_sound_majority_serves(history: History) -> Witnesses:
     "A broker's list of epochs correctly gives the epoch of each byte that is still in the log, and the end of that epoch. An epoch is the "
     "part of the commit log that one elected master wrote. The list also records each forced switch (an operator's change of the voters "
     "with `trmq ha switch --force`). The broker can read the list back from its own file, and from the file of an Apache broker. The "
-    "broker refuses a damaged file in which the list has changed. Exception: a broker may accept a damaged file of epochs if the checksum "
-    "in that file is 0, which means in Apache's format that the file has no checksum.",
+    "broker refuses a damaged file in which the list has changed.",
     source="ref:ha#4.3",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15), and a truncation leaves a stale end (ref:ha#H16)",
     modes=ELECTED,
@@ -906,10 +891,8 @@ def slaves_follow_the_commit(history: History) -> Witnesses:
     "are in sync with it) has fewer than minInSyncReplicas members, or, in Raft mode, no majority of the voters is connected to the master "
     "after its first commit. Third, a member of its SyncStateSet is disconnected or lags, and the master has not reached the controller "
     "for one heartbeat timeout (controllerHeartBeatTimeoutMills). In each of these cases, the master refuses every send that would wait "
-    "for replicas. The refusal reports too few replicas if and only if the second case applies and the first case does not. Exception: "
-    "like any broker, an elected master also refuses sends for reasons that do not concern its role or its replicas, such as a full disk, "
-    "a missing permission, a rate limit or an illegal message. Exception: a master that is transferring leadership may forward a send to "
-    "the new master, instead of returning the refusal to the producer.",
+    "for replicas. The refusal reports too few replicas if and only if the second case applies and the first case does not. Exception: a "
+    "master that is transferring leadership may forward a send to the new master, instead of returning the refusal to the producer.",
     source="ref:ha#4.6, #H20",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,

@@ -182,8 +182,7 @@ def a_move_skips_nothing(history: History) -> Witnesses:
 @clause(
     "P-HEAL-2",
     "A consumer group eventually gets each acknowledged message that a broker still has. This is also true if a power cut has destroyed "
-    "other messages, and the broker has given their offsets to new messages. Exception: a consumer group need not get a message that its "
-    "filter excludes, or that lies before the offset at which the group starts. Exception: a consumer of Apache's clients may skip new "
+    "other messages, and the broker has given their offsets to new messages. Exception: a consumer of Apache's clients may skip new "
     "messages that have the offsets of lost messages, if it returns more than fileReservedTime after the loss.",
     source="ref:articles#consuming",
     upstream="a consumer that has read the lost messages skips the new messages that get the same offsets",

@@ -263,8 +263,9 @@ def never_moved(history: History) -> Witnesses:
     "transfer). Nor does it apply if the consumer has sent its subscription neither in the pull nor earlier on that connection. The "
     "application gets each message within 1 s, or within 35 s after a planned change. Exception: a consumer may be kept waiting for up to "
     "35 s after an operator has reset its consumer group's offset with `trmq group reset`. A planned change (a clean restart of a server, "
-    "or a leadership transfer) can prolong that time (P-DAY-1). Exception: a consumer may be kept waiting during a rebalance, or if an "
-    "operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group pause`).",
+    "or a leadership transfer) can prolong that time (P-DAY-1). Exception: a consumer may be kept waiting during a rebalance between "
+    "running consumers, or if an operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group "
+    "pause`).",
     source=SOURCE,
     kind="eventually",
     modes=EVERYWHERE,
@@ -302,7 +303,7 @@ def never_held(history: History) -> Witnesses:
     "again if an operator has reset the consumer group (`trmq group reset`) to the message's offset or an earlier offset. Exception: a "
     "consumer may get a message again if it starts after its last commit may have been lost, because that commit went to a slave or was "
     "sent during a clean restart of a server or a leadership transfer (P-DAY-1). Exception: a consumer may get a message again after it "
-    "has failed to process the message, after a rebalance, or if it consumes by pop.",
+    "has failed to process the message, after a rebalance between running consumers, or if it consumes by pop.",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),

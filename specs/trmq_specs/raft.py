@@ -16,6 +16,8 @@ sign of the leader after which the members elect a new leader. For brokers, it i
 - A Raft group may have no leader while no majority of its members is available. A new Raft group may not elect its first leader until all
   members are present.
 - The clauses of this page promise nothing about a member that returns with an old copy of its disk, or that sends false information.
+- A member *declines* to become the leader while it is stopping, is unhealthy, lacks records, or has just failed to take over (P-RAFT-21).
+  The leader need not transfer leadership to a member that declines, and an election or its winner need not wait for that member.
 """
 
 from __future__ import annotations
@@ -413,10 +415,8 @@ def the_deposed_are_not_confirmed(history: History) -> Witnesses:
     f"A Raft group that had no fault and no lagging member gets a new leader within {REPLACED_S:g} election timeouts in each of these "
     "cases. First, a minority that includes the leader dies or is cut off. Second, the leader resigns or is unhealthy. Third, another "
     "member should lead, because an operator has chosen it, it is the preferred leader, or it has older records (its log starts at an "
-    "earlier offset). By the end of that time, the old leader has stepped down. Exception: a working leader does not transfer leadership "
-    "to a member that declines the role, because that member is stopping, is unhealthy, lacks records, or has just failed to take over "
-    "(P-RAFT-21). Exception: a member that is preferred, or has older records, does not replace a working leader in the cases that "
-    "P-RAFT-18 and P-RAFT-19 list.",
+    "earlier offset). By the end of that time, the old leader has stepped down. Exception: a member that is preferred, or has older "
+    "records, does not replace a working leader in the cases that P-RAFT-18 and P-RAFT-19 list.",
     source="ref:ha-semantics#P-RAFT-8, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -509,9 +509,7 @@ def the_best_log_is_awaited(history: History) -> Witnesses:
     "If the leader of a Raft group dies, and one follower's log has older records than the logs of the other followers (it starts at an "
     "earlier offset), that follower becomes the next leader. Under any other leader, consumers would skip those older records. This "
     "applies if the Raft group had no fault and no lagging member before. Exception: the follower whose log has the older records need not "
-    "become the next leader if its requests do not reach a majority of the members. Exception: the follower whose log has the older "
-    "records need not become the next leader while it declines the role, because it is stopping, is unhealthy, lacks records, or has just "
-    "failed to take over (P-RAFT-21).",
+    "become the next leader if its requests do not reach a majority of the members.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=ELECTED,
@@ -548,8 +546,7 @@ def failovers_are_quick(history: History) -> Witnesses:
     f"nothing to its log during that time. The leader begins the next transfer by itself only after {TRANSFER_PAUSE} more election "
     "timeouts. The leader begins no transfer to the preferred member (preferredLeaderId) by itself if that member is far behind, or lacks "
     "older records that the leader has (the member's log starts at a later offset). Exception: a failed leadership transfer ends sooner if "
-    "the connection to its target closes, or the target is removed from the group. Exception: an unhealthy or stopping leader may transfer "
-    "leadership to a member that lacks older records.",
+    "the connection to its target closes, or the target is removed from the group.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -589,8 +586,7 @@ def a_sound_leader_stays(history: History) -> Witnesses:
     f"that voter for {INTERIM_TIMEOUTS} election timeouts. If that voter has not caught up by then, the winner serves consumers at the "
     f"latest {INTERIM_TIMEOUTS + 1} election timeouts after the election. If no other voter has older records, the winner serves consumers "
     "within one election timeout. Exception: the winner of an election does not wait for a voter with older records if the winner got its "
-    "role by a leadership transfer. Nor does it wait if that voter does not answer, declines the role, or has a log that ends before the "
-    "winner's log begins.",
+    "role by a leadership transfer. Nor does it wait if that voter does not answer, or has a log that ends before the winner's log begins.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=("vote",),
@@ -655,9 +651,8 @@ def slow_winners_get_time(history: History) -> Witnesses:
     "A leadership transfer that an operator requests, as with `trmq ha transfer`, begins if and only if the request goes to the leader, "
     "the target is a follower, and no transfer to another member is running. The transfer ends when its target is lost or is removed from "
     "the group. The leader knows which followers have answered within the last election timeout, and which followers decline to become the "
-    "leader. Exception: a master in Raft mode refuses a leadership transfer to a voter that declines the role, because that voter is "
-    "stopping, is unhealthy, lacks records, or has just failed to take over. Exception: a master in Raft mode refuses a second request for "
-    "a leadership transfer while it still carries out the first request, even if both name the same voter.",
+    "leader. Exception: a master in Raft mode refuses a second request for a leadership transfer while it still carries out the first "
+    "request, even if both name the same voter.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,

@@ -113,9 +113,8 @@ def steps(history: History) -> Iterator[tuple[Event, Lines]]:
     "P-LITE-1",
     "If a consumer group subscribes to a lite topic (a small, ordered stream of messages inside a parent topic), the group processes each "
     "message of that lite topic whose send was answered with SEND_OK, within 20 s after the faults have ended. Exception: a consumer group "
-    "need not get a message if its lite topic has expired, if retention has deleted the message, or if a subscription has moved the group "
-    "past the message. Exception: a consumer group need not get a message of which faults have destroyed every copy that SEND_OK promised "
-    "(P-LOSS-1).",
+    "need not get a message that retention has deleted. Exception: a consumer group need not get a message of which faults have destroyed "
+    "every copy that SEND_OK promised (P-LOSS-1).",
     source=LITE,
     kind="eventually",
     mutants=("a_client_lists_its_lite_topics_only_once",),
@@ -133,8 +132,7 @@ def no_message_of_a_lite_topic_stays_unseen(history: History) -> Witnesses:
     "A consumer group receives a message of a lite topic (a small, ordered stream of messages inside a parent topic) only after it has "
     "processed all earlier messages of that lite topic. The check of this clause knows only the earlier messages whose send was answered "
     "with SEND_OK. Exception: a consumer that asks for several messages in one request may receive several consecutive messages of a lite "
-    "topic together, in their order. Exception: earlier messages of a lite topic do not count if they have expired or were deleted, or if "
-    "a subscription has moved the consumer group past them.",
+    "topic together, in their order.",
     source=LITE,
     mutants=("a_lite_pop_passes_a_message_without_an_ack",),
     modes=FEATURE_MODES,
@@ -149,9 +147,8 @@ def a_lite_topic_keeps_its_order(history: History) -> Witnesses:
 @clause(
     "P-LITE-3",
     "After the broker has confirmed a consumer group's ack for a message of a lite topic (a small, ordered stream of messages inside a "
-    "parent topic), that message is not delivered to the group again, not even by a restarted or a new master. Exception: an acknowledged "
-    "message of a lite topic is delivered again if a subscription moves the consumer group back to an earlier position. Exception: an ack "
-    "may be lost if faults destroy every copy of its record in the commit log, as for a message (P-LOSS-1).",
+    "parent topic), that message is not delivered to the group again, not even by a restarted or a new master. Exception: an ack may be "
+    "lost if faults destroy every copy of its record in the commit log, as for a message (P-LOSS-1).",
     source=LITE,
     mutants=("a_master_finds_no_lite_position_in_the_log",),
     modes=FEATURE_MODES,

@@ -210,7 +210,7 @@ def no_send_is_refused(history: History) -> Witnesses:
     "orderly consumer finishes a message before it receives the next message with the same sharding key from another queue. The check of "
     "this clause judges the messages whose send was answered with SEND_OK, from a producer that sends one message at a time. Exception: if "
     "a broker group has no master and is therefore missing from a producer's route, that producer moves sharding keys to other queues "
-    "without a pause. Exception: a scheduled message that becomes due during the pause of the sends has no place in the order.",
+    "without a pause.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("a_pause_waits_for_no_consumer",),

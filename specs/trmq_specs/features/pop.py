@@ -199,8 +199,8 @@ def steps(history: History) -> Iterator[tuple[Event, Jobs]]:
     "P-POP-1",
     "Each consumer group that consumes by pop processes each message whose send was answered with SEND_OK, or the message becomes a dead "
     "letter of that group. This happens within 90 s after the faults have ended. Exception: a consumer group need not get a message that "
-    "retention has deleted, that its filter excludes, or that lies before the offset at which the group starts. Exception: a consumer "
-    "group need not get a message of which faults have destroyed every copy that SEND_OK promised (P-LOSS-1).",
+    "retention has deleted. Exception: a consumer group need not get a message of which faults have destroyed every copy that SEND_OK "
+    "promised (P-LOSS-1).",
     source=POP,
     kind="eventually",
     mutants=("the_offset_passes_popped_messages",),
@@ -218,9 +218,8 @@ def no_popped_message_is_lost(history: History) -> Witnesses:
     "The broker does not deliver a popped message again more than half a second before its invisible time ends, unless there was a fault "
     "since the delivery. The invisible time is the period for which the broker hides a popped message from its consumer group. If the "
     "consumer has changed the invisible time, the latest change counts. A change or a restart of the master counts as a fault here only if "
-    "it loses records, or if it happens within 0.1 s of the pop. Exception: a popped message may be delivered again early after an "
-    "operator has reset the consumer group's offset with `trmq group reset`. Exception: if an orderly consumer repeats a pop request with "
-    "the same attempt id (attemptId), it gets the same messages again at once.",
+    "it loses records, or if it happens within 0.1 s of the pop. Exception: if an orderly consumer repeats a pop request with the same "
+    "attempt id (attemptId), it gets the same messages again at once.",
     source=POP,
     mutants=("a_change_keeps_the_old_deadline",),
     modes=FEATURE_MODES,
@@ -253,11 +252,9 @@ def may_be_unrecorded(ack: JobAcked, history: History, now: float) -> bool:
     "a restarted or a new master. A delivery that was already on its way may still arrive within half a second. Exception: a message may "
     "be delivered again after its confirmed ack if all of these are true: the master of a broker group without elections ran out of disk "
     "space or file descriptors before the ack, that master stopped after the ack, and the broker group did not run for 30 s without a "
-    "fault between that shortage of space or descriptors and the stop. Exception: an acknowledged message is delivered again after an "
-    "operator has reset the consumer group to an earlier offset with `trmq group reset`. Exception: if a gRPC simple consumer of an "
-    "orderly consumer group acks a message before an earlier message of the same queue, that ack takes effect only together with the ack "
-    "of the earlier message. Exception: an ack may be lost if faults destroy every copy of its record in the commit log, as for a message "
-    "(P-LOSS-1).",
+    "fault between that shortage of space or descriptors and the stop. Exception: if a gRPC simple consumer of an orderly consumer group "
+    "acks a message before an earlier message of the same queue, that ack takes effect only together with the ack of the earlier message. "
+    "Exception: an ack may be lost if faults destroy every copy of its record in the commit log, as for a message (P-LOSS-1).",
     source=POP,
     mutants=("a_master_ignores_the_pop_journal",),
     upstream="confirms an ack whose receipt handle is out of date, and delivers the message again",
@@ -280,7 +277,7 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
     "message includes these known earlier deliveries. A message that becomes a dead letter is stored as a dead letter only once. This also "
     "holds if the master dies just after it has stored the dead letter, provided that the next master finds that dead letter with a short "
     "search in the key index. Exception: a delivery does not count for retryMaxTimes or for the retry count if the consumer gives the "
-    "message back without having tried to process it.",
+    "message back as not attempted (a change of the invisible time with the flag `suspend`).",
     source=POP,
     mutants=("attempts_have_no_limit",),
     upstream="does not limit the number of deliveries",
@@ -304,8 +301,7 @@ def attempts_are_limited(history: History) -> Witnesses:
     "Earlier messages that have become dead letters of that group do not count. The check of this clause knows only the earlier messages "
     "whose send was answered with SEND_OK. The check reads the dead letters at the end of the test run, so it does not judge when a "
     "message became a dead letter. Exception: an orderly consumer that asks for several messages in one pop request may receive several "
-    "consecutive messages of a queue together, in their order. Exception: earlier messages of a queue do not count if retention has "
-    "deleted them, if the filter of the consumer group excludes them, or if they lie before the offset at which the group starts.",
+    "consecutive messages of a queue together, in their order.",
     source="ref:features#3.4",
     mutants=("an_orderly_queue_is_never_locked",),
     modes=FEATURE_MODES,
@@ -375,9 +371,8 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
     "orderly consumer group acks the message before it. After that half second, no pop request that asks for this message gets an empty "
     "answer. Here, a change or a restart of the master counts as a fault only if it loses records, or if it happens within 0.1 s of a pop. "
     "In master-slave mode (without elections), the first 2 s of a master that has a slave also count as a fault. Exception: a pop request "
-    "need not get a visible message that another pop request of the same consumer group gets. Exception: a pop request may wait for longer "
-    "if an operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group pause`), or if the "
-    "group has reached a limit for popped messages without an ack.",
+    "may wait for longer if an operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group "
+    "pause`), or if the group or the broker has reached a limit for popped messages without an ack.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",
