@@ -20,6 +20,7 @@ The clauses of this page are also based on `CommitLog#calcNeedAckNums` and `Grou
 
 - If the answer to a send is not SEND_OK, the message may or may not be stored. Only a refusal is definite: a refused message is not stored.
 - While the operating system blocks a master's write to the disk, the master may answer sends late.
+- If a message has many or long message keys, the master may answer its send late while the master's key index lags behind the commit log.
 - While one of the registered slaves has not identified itself to the master (Apache's slaves never do), the master may fail to detect a
   false slave. A false slave is a peer that speaks only Apache's replication protocol, and reports valid offsets but writes nothing.
 - If the master's own copy is enough for a send (`inSyncReplicas=1`, `WAIT=false`, ASYNC_MASTER), SEND_OK promises nothing about the slaves.
@@ -421,13 +422,12 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 
 @clause(
     "P-ACK-3",
-    "If a message has the property WAIT=false, the master answers within 0.25 s, without waiting for the flush to disk or for a slave. "
-    "The answer never reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, "
-    "the answer to a send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has "
-    "no time limit. Exception: the answer to a send may come later while the master transfers leadership to a slave, or if the message "
-    "has many or long message keys and the master's key index lags behind. Exception: the master ignores WAIT=false in the copy of a "
-    "failed message that a consumer sends to its retry topic, because the consumer then commits its offset beyond the original message. "
-    "Exception: the master may ignore WAIT=false in a batch that comes through Apache's proxy.",
+    "If a message has the property WAIT=false, the master answers within 0.25 s, without waiting for the flush to disk or for a slave. The "
+    "answer never reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, the "
+    "answer to a send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has no "
+    "time limit. Exception: the master ignores WAIT=false in the copy of a failed message that a consumer sends to its retry topic, "
+    "because the consumer then commits its offset beyond the original message. Exception: the master ignores WAIT=false in a batch that "
+    "comes through Apache's proxy.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -449,11 +449,9 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
     "P-ACK-4",
     "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout or syncFlushTimeout, "
     "whichever is longer, plus 0.25 s. The record stays in the master's commit log until the record expires, the master's machine fails, "
-    "the log is corrupted, or the master becomes a slave. Exception: no answer is required if the send is one-way, or if the producer's "
-    "connection ends or the master stops before the answer. Exception: while the master's disk is slow, and for 10 s after that, the "
-    "answer may take 10 s longer. Exception: if the master's process is paused during a request, the answer to that request has no time "
-    "limit. Exception: the answer to a send may come later while the master transfers leadership to a slave, or if the message has many "
-    "or long message keys and the master's key index lags behind.",
+    "the log is corrupted, or the master becomes a slave. Exception: no answer is required if the producer's connection ends or the master "
+    "stops before the answer. Exception: while the master's disk is slow, and for 10 s after that, the answer may take 10 s longer. "
+    "Exception: if the master's process is paused during a request, the answer to that request has no time limit.",
     source=TRANSFER,
     kind="eventually",
     mutants=("slave_timeout_forgotten", "late_record_dropped"),
@@ -623,8 +621,7 @@ def written_before_ok(history: History) -> Witnesses:
     "after that, the answer may take 10 s longer. Exception: the promise does not apply to a send that a pause of the master's process "
     "interrupts. Exception: if minInSyncReplicas is 2 or more, a master without a slave refuses the message instead (P-ACK-7). Exception: "
     "under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT if the flush takes longer than syncFlushTimeout. Exception: the promise does not "
-    "apply if a slave connects before the master has answered. Exception: the answer to a send may come later while the master transfers "
-    "leadership to a slave, or if the message has many or long message keys and the master's key index lags behind.",
+    "apply if a slave connects before the master has answered.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -784,10 +781,7 @@ def answers_are_justified(history: History) -> Witnesses:
     "P-ACK-14",
     "A master answers each request that stores records exactly once. The answer comes within 0.25 s after this request, and all requests "
     "that the master read together with it, are flushed and copied to slaves as the master's settings require. If the flush or the copies "
-    "take too long, the answer comes at the request's timeout (slaveTimeout or syncFlushTimeout). A one-way request gets no answer. "
-    "Exception: no answer is required if the client's connection ends or the master stops before the answer. Exception: while the "
-    "master's disk is slow, and for 10 s after that, the answer may take 10 s longer. Exception: if the master's process is paused during "
-    "a request, the answer to that request has no time limit.",
+    "take too long, the answer comes at the request's timeout (slaveTimeout or syncFlushTimeout). A one-way request gets no answer.",
     source=TRANSFER,
     kind="eventually",
     mutants=("a_report_wakes_no_send",),

@@ -135,11 +135,9 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
 @clause(
     "P-ALO-4",
     "After a topic is deleted, no consumer gets a message that was sent to the topic before the deletion. This is true whichever broker "
-    "becomes the master. Exception: a consumer may get a message of a deleted topic if no slave was present to learn of the deletion, and "
-    "a slave later becomes the master. Exception: a consumer may get a delayed message of a deleted topic if, at the deletion, the "
-    "message's brokers had not yet run for 70 s without a fault since the message was due. Exception: a consumer may still give its "
-    "application the messages that it had pulled before the deletion. Exception: the dead letters that came from the deleted topic stay "
-    "in their dead-letter topic, where a consumer can read them.",
+    "becomes the master. Exception: a consumer may get a message of a deleted topic if no slave was present to learn of the deletion. "
+    "Exception: a consumer may get a delayed message of a deleted topic if, at the deletion, the message's brokers had not yet run for 70 "
+    "s without a fault since the message was due.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )

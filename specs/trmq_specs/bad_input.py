@@ -129,8 +129,7 @@ def endings(history: History, *dues: str) -> Iterator[tuple[BadInputReceived, fl
     "P-STR-1",
     "If a server receives input that is not a frame (a well-formed unit of its protocol), it closes that connection within a second, and "
     "sends no answer on it. Exception: a server need not close the connection within a second if it stops, is paused or changes its role "
-    "during the second after the bad input. Exception: a server may still answer the valid requests that came before the bad input on the "
-    "same connection.",
+    "during the second after the bad input.",
     source=f"{DECODER}; ref:ha#H6",
     mutants=("junk_is_skipped",),
     faults=("rogue-peer",),
@@ -161,12 +160,9 @@ def patience_ends(history: History) -> Witnesses:
 
 @clause(
     "P-STR-3",
-    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the "
-    "promise does not apply if the server stops, is paused or changes its role during the second after the bad request. Exception: while "
-    "the server's disk is full or failing, and for 15 s after that, the server may close the connection. Exception: a one-way request "
-    "gets no answer. Exception: a server delays its refusals if the client's address keeps sending wrong passwords (P-ACC-8). Exception: "
-    "a broker sends no answer when it refuses to take a failed message back from Apache's Go consumer, because that consumer would treat "
-    "any answer as a success and drop the message.",
+    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the promise "
+    "does not apply if the server stops, is paused or changes its role during the second after the bad request. Exception: while the "
+    "server's disk is full or failing, and for 15 s after that, the server may close the connection.",
     source=REQUESTS,
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),

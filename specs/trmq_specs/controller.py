@@ -231,9 +231,9 @@ def one_state_per_epoch(history: History) -> Witnesses:
     "P-CTL-4",
     "The controller elects a live member of the SyncStateSet (the master and the slaves that are in sync with it) as the new master. No "
     "other live member has reported a newer epoch than the winner, or a longer log in the same epoch, unless an operator has chosen the "
-    "winner with `trmq ha elect`. Exception: the promise does not apply to an election while the SyncStateSet is empty. Exception: with "
-    "enableElectUncleanMaster, a broker outside the SyncStateSet may win (P-CTL-11). Exception: trmq's brokers also report the start of "
-    "their log, and whether their machine has rebooted. Among these brokers, the controller chooses by the rules of P-CTL-7 instead.",
+    "winner with `trmq ha elect`. Exception: the promise does not apply to an election while the SyncStateSet is empty. Exception: trmq's "
+    "brokers also report the start of their log, and whether their machine has rebooted. Among these brokers, the controller chooses by "
+    "the rules of P-CTL-7 instead.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     upstream="offsets that differ by 2 GiB or more are compared wrongly (ref:ha#H22)",
     modes=CONTROLLER,
@@ -303,10 +303,9 @@ def a_live_master_stays(history: History) -> Witnesses:
     "If the master of a group of trmq brokers dies, the controller elects a live member of the SyncStateSet (the master and the slaves "
     "that are in sync with it). The candidates are the live members whose machines have not rebooted, or all live members if all their "
     "machines have rebooted. Unless an operator has chosen the winner with `trmq ha elect`, the winner is the candidate that has the "
-    "newest epoch, and then the highest offset, of all candidates. Among equal candidates, the one whose log starts earliest wins, "
-    "because it has older records. If all candidates have every committed record, the controller compares the start of the logs first, "
-    "and only then the epoch and the offset. Exception: with enableElectUncleanMaster, a broker outside the SyncStateSet may win "
-    "(P-CTL-11). Exception: if the SyncStateSet is empty, an operator can choose any live broker.",
+    "newest epoch, and then the highest offset, of all candidates. Among equal candidates, the one whose log starts earliest wins, because "
+    "it has older records. If all candidates have every committed record, the controller compares the start of the logs first, and only "
+    "then the epoch and the offset. Exception: if the SyncStateSet is empty, an operator can choose any live broker.",
     source="ref:ha-semantics#P-CTL-6",
     upstream="its controller knows neither of reboots nor of the start of a log",
     modes=CONTROLLER,

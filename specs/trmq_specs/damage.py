@@ -132,11 +132,10 @@ def with_damage(history: History, *judged: type[FeatureEvent]) -> Iterator[tuple
 @clause(
     "P-DMG-1",
     "Whichever files of a broker are damaged, a consumer gets each message exactly as it was sent, or does not get it at all. The broker "
-    "may add properties of its own. Exception: a consumer may get a message with an altered header or altered properties if the broker "
-    "has also lost the checksum of the message's record, through damage to the checksum file or through a power cut. Exception: the "
-    "header and the properties of a record that Apache's broker has stored have no checksum, until trmq's scrubber (the background check "
-    "of the files) writes one. Damage to them before that time may stay unnoticed. Exception: about one in two million damaged headers "
-    "still matches its checksum.",
+    "may add properties of its own. Exception: a consumer may get a message with an altered header or altered properties if the broker has "
+    "also lost the checksum of the message's record, through damage to the checksum file or through a power cut. Exception: the header and "
+    "the properties of a record that Apache's broker has stored may have no checksum, so damage to them may stay unnoticed. Exception: "
+    "about one in two million damaged headers still matches its checksum.",
     source="ref:store#S20",
     upstream="a pull checks nothing, and Java's client does not compare the CRC",
     modes=(*MODES, *ELECTED),

@@ -27,7 +27,10 @@ of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-se
 - If the disk is slow, a committed offset may take longer than 5 s to reach the disk. Saving a commit takes several fsyncs.
 - After a broker has lost messages, it may fail to move one of Apache's consumers back to an earlier offset, if that consumer stores its own
   offset and connects again more than `fileReservedTime` (the retention time) after the loss.
-- trmq promises nothing about the delivery of a message that a filter excluded, or that expired before it was read.
+- trmq promises nothing about the delivery of a message that a filter excluded, or that retention, compaction or an operator deleted before
+  it was read.
+- A new consumer group or a new broadcasting consumer need not get the messages before the offset at which it starts. A seek or `trmq group
+  reset` to a later offset also skips messages.
 - Consumer offsets may be lost when a disk is lost. A broker may also fail to save offsets that changed while it could write no file.
 """
 
@@ -396,13 +399,13 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 
 @clause(
     "P-OFF-1",
-    "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a "
-    "commit from a consumer that has died, it is not specified which offset the master returns, until the next commit. Exception: after "
-    "the master has crashed or was promoted, a commit may come from a consumer that this master has not yet served from the queue. It is "
-    "then not specified which offset the master returns, until the next commit. Exception: after an operator has run `trmq group reset`, "
-    "the master returns the new offset. It ignores commits for that queue until a consumer pulls from the new offset. Exception: the "
-    "master lowers a committed offset that may belong to lost messages or to a deleted topic (P-OFF-7). Exception: the master has no "
-    "offset to return after the offsets were deleted with their topic or consumer group, or have expired (idleGroupExpirySec).",
+    "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a commit "
+    "from a consumer that has died, it is not specified which offset the master returns, until the next commit. Exception: after the "
+    "master has crashed or was promoted, a commit may come from a consumer that this master has not yet served from the queue. It is then "
+    "not specified which offset the master returns, until the next commit. Exception: after an operator has run `trmq group reset`, the "
+    "master returns the new offset. It ignores commits for that queue until a consumer pulls from the new offset. Exception: the master "
+    "lowers a committed offset that may belong to lost messages or to a deleted topic (P-OFF-7). Exception: the master has no offset to "
+    "return after it has deleted the offsets of an idle consumer group (idleGroupExpirySec).",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -423,10 +426,8 @@ def the_last_commit_counts(history: History) -> Witnesses:
     "P-OFF-2",
     "A consumer group never commits an offset beyond a message that it has neither finished nor returned for a retry to a broker that "
     "accepted it. Exception: after a broker has moved a consumer back to an earlier offset, the consumer may still commit its former "
-    "offset until 1 s after it pulls from the new offset. Exception: a consumer group may commit beyond a message that its filter "
-    "excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group may commit beyond the messages that "
-    "it skips when it starts as a new group, or when a seek or `trmq group reset` moves it forward. Exception: a broadcasting consumer "
-    "gets no retries and makes no dead letters, so it skips a message that it fails to process.",
+    "offset until 1 s after it pulls from the new offset. Exception: a broadcasting consumer gets no retries and makes no dead letters, so "
+    "it skips a message that it fails to process.",
     source=PROCESS_QUEUE,
     mutants=("commits_max_instead_of_min", "sendback_failure_passes_offset"),
 )
@@ -564,16 +565,13 @@ def a_copy_keeps_newer_commits(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-1",
-    "Each consumer group that has a running consumer handles every message whose send got SEND_OK and that is still stored, or the "
-    "message becomes a dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due (after its send, or "
-    "after the delay of its retry), or at the last start or stop of a server or a consumer, whichever is later. If a consumer went silent "
+    "Each consumer group that has a running consumer handles every message whose send got SEND_OK and that is still stored, or the message "
+    "becomes a dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due (after its send, or after "
+    "the delay of its retry), or at the last start or stop of a server or a consumer, whichever is later. If a consumer went silent "
     "without closing its connection, the group has 130 s more. Exception: a message may stay unhandled if a consumer returned it for a "
-    "retry, and faults destroyed every copy that the broker promised for the message's last retry (P-LOSS-1). Exception: a consumer group "
-    "need not get a message that its filter excludes, or that retention, compaction or an operator has deleted. Exception: a consumer "
-    "group need not get the messages before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has "
-    "moved it. Exception: a broadcasting consumer gets no retries and makes no dead letters, so it skips a message that it fails to "
-    "process. Exception: the time limit does not apply to a consumer group that is paused or has a rate limit, or whose handlers cannot "
-    "keep up.",
+    "retry, and faults destroyed every copy that the broker promised for the message's last retry (P-LOSS-1). Exception: a broadcasting "
+    "consumer gets no retries and makes no dead letters, so it skips a message that it fails to process. Exception: the time limit does "
+    "not apply to a consumer group that is paused or has a rate limit.",
     source=f"{RECOVERED}; ref:ha-semantics#P-ALO-1",
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),
@@ -612,11 +610,9 @@ def everything_is_handled(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-2",
-    "A consumer group gets every message of a queue, beginning with the first message. No message is skipped when the queue is assigned "
-    "to another consumer of the group. If a broker tells the group to continue at another offset, for example because the group's offset "
-    "is outside the queue (P-OFF-4), the group continues from that offset. Exception: a consumer group need not get a message that its "
-    "filter excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages "
-    "before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it.",
+    "A consumer group gets every message of a queue, beginning with the first message. No message is skipped when the queue is assigned to "
+    "another consumer of the group. If a broker tells the group to continue at another offset, for example because the group's offset is "
+    "outside the queue (P-OFF-4), the group continues from that offset.",
     source=f"{PROCESS_QUEUE}; ref:ha-semantics#P-ALO-2",
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
@@ -675,10 +671,8 @@ def pulls_pause_at_the_limits(history: History) -> Witnesses:
     "P-BRD-1",
     "A broadcasting consumer (one that gets all messages itself, instead of sharing them with its group) that has run for 40 s has "
     "received every stored message that is at least 60 s old. Until it restarts, the consumer gets no message twice, not even a message "
-    "that it failed to handle. Exception: a broadcasting consumer need not get a message that its filter excludes, or that retention, "
-    "compaction or an operator has deleted. Exception: a broadcasting consumer need not get the messages before the offset at which it "
-    "starts for the first time, or to which a seek has moved it. Exception: a broadcasting consumer gets a message again if the message "
-    "is stored twice (P-DUP-1), or if a seek or a broker moves the consumer back (P-OFF-7).",
+    "that it failed to handle. Exception: a broadcasting consumer gets a message again if the message is stored twice (P-DUP-1), or if a "
+    "seek or a broker moves the consumer back (P-OFF-7).",
     source=EACH_FOR_ITSELF,
     kind="eventually",
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),

@@ -173,9 +173,8 @@ def in_two_groups(history: History) -> Iterator[object]:
 @clause(
     "P-DUP-3",
     "After a queue was assigned to a consumer, the consumer gets no message below its start offset: the consumer group's offset in that "
-    "queue, as the broker returned it. The consumer also gets no message again that it has finished since that assignment. If a broker "
-    "moves the consumer to another offset, both rules begin anew at that offset. Exception: after the application has moved the consumer "
-    "to an earlier offset with a seek, the consumer gets the messages from that offset on again.",
+    "queue, as the broker returned it. The consumer also gets no message again that it has finished since that assignment. If a broker or "
+    "a seek moves the consumer to another offset, both rules begin anew.",
     source=CAUSES,
     mutants=("redelivers_consumed", "starts_from_the_beginning"),
 )
@@ -238,10 +237,9 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
     "P-DUP-4",
     "A consumer group finds at most one stored copy of a message for each attempt to send the message, and one for each time that a "
     "consumer returns it for a retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group, "
-    "until that broker group has run for 70 s without a fault since the message was due. A clean stop counts as a crash if it comes "
-    "within 70 s after a fault in the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed "
-    "machine counts as a fault until its broker group has a master, and enough brokers for SEND_OK. Exception: an operator who resends a "
-    "message, for example a dead letter, stores another copy of it.",
+    "until that broker group has run for 70 s without a fault since the message was due. A clean stop counts as a crash if it comes within "
+    "70 s after a fault in the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine "
+    "counts as a fault until its broker group has a master, and enough brokers for SEND_OK.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
@@ -277,8 +275,7 @@ def copies_are_counted(history: History) -> Witnesses:
     "that the queue was still assigned to the stopping consumer, and that the queue's master was running. This requires also that no "
     "process was paused and no fault of a link, a disk or a clock was active, except in other broker groups and at the consumers of other "
     "consumer groups. Exception: finished messages may be delivered again once a broker of their queue stops, or once another consumer of "
-    "the group leaves without the commit of a clean stop. Exception: finished messages are delivered again if a seek or `trmq group "
-    "reset` moves the consumer group back.",
+    "the group leaves without the commit of a clean stop.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )

@@ -42,6 +42,10 @@ contains them (`SendAnswered`, `LogSnapshot`, `FinalRead`). Otherwise it uses th
 - A message whose send did not get SEND_OK may or may not be stored.
 - If there is a fault or a rebalance, a consumer group may receive a message more than once.
 - The history checker's rules promise nothing about consumers that use a message filter.
+- A consumer group need not get the messages before the offset at which it starts as a new group. A seek or `trmq group reset` can make a
+  consumer group skip messages, or receive them again.
+- The history checker's rules promise nothing about a message that retention, compaction or an operator has deleted. After a topic was
+  deleted and created again, new messages may get the queue offsets of the deleted messages.
 - After all promised copies of a message were lost, a new message may get the lost message's queue offset. A consumer group that had
   received the lost message may never receive the new one.
 - A message whose record was corrupted on disk may never be delivered.
@@ -86,8 +90,7 @@ clause(
     "the master's copy of the first message, or if another broker has become the master. Exception: another message may be at a message's "
     "position at the end of the run if faults may have destroyed every copy that the message's SEND_OK promised (P-LOSS-1). Exception: a "
     "delayed, scheduled or transactional message first waits in an internal topic of the broker. Its SEND_OK does not report the offset "
-    "that it later gets in its own topic. Exception: after a topic was deleted and created again, new messages may get the queue offsets "
-    "of the deleted messages.",
+    "that it later gets in its own topic.",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))
@@ -102,17 +105,14 @@ clause(
 clause(
     "P-HIS-5",
     "A message that was read at a queue offset stays at that offset, unless later faults may have destroyed the message, or corruption on "
-    "disk has altered its id. Exception: retention, compaction or an operator may delete a message. Exception: after a topic was deleted "
-    "and created again, new messages may get the queue offsets of the deleted messages.",
+    "disk has altered its id.",
     source="ref:ha-semantics#P-LOG-3",
     mutants=("slave_renames",),
 )(rule("H5"))
 clause(
     "P-HIS-6",
     "The offsets of a queue have no gaps in any broker's commit log, and a consumer group skips no offset. Exception: consumers may skip "
-    "records in a broker group whose commit log was corrupted on disk. Exception: a consumer group need not get a message that its filter "
-    "excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages before the "
-    "offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it.",
+    "records in a broker group whose commit log was corrupted on disk.",
     source="ref:ha-semantics#P-LOG-4, #P-ALO-2",
     mutants=("switch_skips",),
 )(rule("H6"))
@@ -130,10 +130,7 @@ clause(
     "A consumer group eventually receives every stored message, unless the commit log was corrupted, or the group had received another "
     "message at the same offset, which was then lost. After the group has committed its offset beyond a message, it receives that message "
     "again only in three cases: there was a rebalance since the commit, the message's broker group had a fault since the commit, or a "
-    "broker told the consumer to continue at an older offset. Exception: a consumer group need not get a message that its filter "
-    "excludes, or that retention, compaction or an operator has deleted. Exception: a consumer group need not get the messages before the "
-    "offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it. Exception: a consumer group also "
-    "receives a committed message again after the application has moved it back with a seek.",
+    "broker told the consumer to continue at an older offset.",
     source="ref:ha-semantics#P-ALO-1, #P-DUP-1",
     mutants=("switch_skips",),
     kind="eventually",

@@ -189,14 +189,12 @@ def ended_with(history: History, allowed: bool) -> Iterator[SendEnded]:
 
 @clause(
     "P-ACC-1",
-    "No consumer receives a message whose send request was unsigned, was signed with a wrong password, was altered after it was signed, "
-    "or was a copy (replay) of a request from trmq's client. With the setting signatureNonceRequired, this also holds for a copy of a "
-    "request from any other client, because the broker then refuses each signature without a nonce (a value that makes a request valid "
-    "only once). This requires that the brokers have authenticationEnabled, and that authenticationWhitelist does not list the request's "
-    "code. Exception: the signature of Apache's remoting clients covers a request's body and the values of its fields, but not the "
-    "request's code, the names of its fields, or the borders between them. Without signatureNonceRequired, a broker may accept a request "
-    "in which these parts were altered. Exception: a gRPC client signs only the time, so its signature does not protect the content of a "
-    "request.",
+    "No consumer receives a message whose send request was unsigned, was signed with a wrong password, was altered after it was signed, or "
+    "was a copy (replay) of a request from trmq's client. With the setting signatureNonceRequired, this also holds for a copy of a request "
+    "from any other client, because the broker then refuses each signature without a nonce (a value that makes a request valid only once). "
+    "Exception: the signature of Apache's remoting clients covers a request's body and the values of its fields, but not the request's "
+    "code, the names of its fields, or the borders between them. Without signatureNonceRequired, a broker may accept a request in which "
+    "these parts were altered. Exception: a gRPC client signs only the time, so its signature does not protect the content of a request.",
     source=SIGNATURES,
     mutants=("body_is_not_signed", "stamp_is_ignored"),
     upstream="accepts a copied request",
@@ -213,8 +211,7 @@ def no_forgery(history: History) -> Witnesses:
     "After an operator has revoked a user's permission to send (for example with `trmq user revoke`) and the master has confirmed that "
     "change, this master and every later master of the broker group refuse the user's sends. No consumer receives the messages of these "
     "sends. This holds until the next change of that user begins. A change is confirmed when the master has answered it with success and "
-    "without a warning. This requires that the brokers have authenticationEnabled and authorizationEnabled, and that neither "
-    "authenticationWhitelist nor authorizationWhitelist lists the request's code.",
+    "without a warning.",
     source=POLICIES,
     mutants=("changed_user_stays_cached", "users_are_not_written"),
     upstream="each broker has its own list of users, so a new master may have different users",
@@ -252,8 +249,7 @@ def granted_stays_granted(history: History) -> Witnesses:
 @clause(
     "P-ACC-4",
     "A user's password appears as plain text in no answer from a server, in no file in which a broker stores the users, and in no commit "
-    "log. Exception: a server's configuration file contains the passwords of the operator and of the brokers' own user, if you set "
-    "initAuthenticationUser and innerClientAuthenticationCredentials in that file.",
+    "log.",
     source=POLICIES,
     mutants=("password_is_not_sealed",),
     upstream="answers and files contain the passwords (ref:features#A1, #A2)",
@@ -268,9 +264,8 @@ def passwords_stay_secret(history: History) -> Witnesses:
     "After an operator has revoked a user's permission to consume (for example with `trmq user revoke`) and the master has confirmed that "
     "change, the user receives no message that is sent later. This also holds for a pull that was already waiting at the broker (a long "
     "poll). It holds until the next change of that user begins. A change is confirmed when the master has answered it with success and "
-    "without a warning. This requires that the brokers have authenticationEnabled and authorizationEnabled, and that neither "
-    "authenticationWhitelist nor authorizationWhitelist lists the request's code. Exception: a slave or a former master that is cut off "
-    "from the rest of its broker group may still use the user's old permissions.",
+    "without a warning. Exception: a slave or a former master that is cut off from the rest of its broker group may still use the user's "
+    "old permissions.",
     source=POLICIES,
     mutants=("held_pull_outlives_its_right",),
     upstream="does not check the permission again for a pull that is already waiting",
@@ -303,8 +298,7 @@ def routes_stay_protected(history: History) -> Witnesses:
     "Only a user of the type Super may make another user a Super user, or pull from a broker's internal topics. Any other user may change "
     "a user, a policy, a topic or a consumer group, or pull from a topic, only if an entry in that user's policies allows it. In "
     "request-reply messaging, no user receives the replies for a client id that a broker has reserved for another user. A broker reserves "
-    "a client id for the user who has signed that client's heartbeat. This requires that the brokers have authenticationEnabled and "
-    "authorizationEnabled, and that neither authenticationWhitelist nor authorizationWhitelist lists the request's code.",
+    "a client id for the user who has signed that client's heartbeat.",
     source=POLICIES,
     mutants=("each_user_is_a_super_user",),
     upstream="not compared",

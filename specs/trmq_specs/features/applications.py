@@ -121,12 +121,11 @@ def outcomes(history: History, outcome: str) -> Counter[tuple[str, int]]:
     "P-APP-1",
     "Each consumer group processes each message whose send got SEND_OK (a handler of the group reports success for it), or the message "
     "becomes a dead letter of that group. If the broker delivers a message for at most one retry, the message is processed or is a dead "
-    "letter within 300 s after the faults have ended. Exception: the promise does not apply to a message that a fault has removed from "
-    "the commit log of every broker. Exception: a consumer group need not get a message that its filter excludes, or that retention, "
+    "letter within 300 s after the faults have ended. Exception: the promise does not apply to a message that a fault has removed from the "
+    "commit log of every broker. Exception: a consumer group need not get a message that its filter excludes, or that retention, "
     "compaction or an operator has deleted. Exception: a consumer group need not get the messages before the offset at which it starts as "
     "a new group, or to which a seek or `trmq group reset` has moved it. Exception: a broadcasting consumer gets no retries and makes no "
-    "dead letters, so it skips a message that it fails to process. Exception: the time limit does not apply to a consumer group that is "
-    "paused or has a rate limit, or whose handlers cannot keep up.",
+    "dead letters, so it skips a message that it fails to process.",
     source="ref:refusals#4, #6",
     kind="eventually",
     mutants=("a_former_master_refuses_gos_send_back",),
@@ -144,11 +143,10 @@ def handled_or_dead(history: History) -> Witnesses:
 @clause(
     "P-APP-2",
     "A message becomes a dead letter only after the consumer group's handlers have failed to process it on the first delivery and on each "
-    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times. Exception: a message becomes a dead "
-    "letter at once if a handler asks for that (in trmq's client, with `nack(delay_level=-1)`), or if trmq's consumer cannot decode the "
-    "message. Exception: a message becomes a dead letter at once if a consumer sends a copy of it to the group's retry topic while an "
-    "orderly consumer of the group has locked a queue at that broker. Exception: with pop consumption, a delivery also counts as failed "
-    "if its invisible time ends without an ack.",
+    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times. Exception: a message becomes a dead letter "
+    "at once if a handler asks for that (in trmq's client, with `nack(delay_level=-1)`), or if trmq's consumer cannot decode the message. "
+    "Exception: a message becomes a dead letter at once if a consumer sends a copy of it to the group's retry topic while an orderly "
+    "consumer of the group has locked a queue at that broker.",
     source="ref:client#6",
     mutants=("the_last_retry_is_left_out",),
     modes=FEATURE_MODES,

@@ -155,11 +155,10 @@ def never_early(history: History) -> Witnesses:
 @clause(
     "P-DLY-2",
     "A delayed message reaches the consumers within 2 s after it is due. After a disturbance, these 2 s begin no earlier than 45 s after "
-    "the disturbance has ended. The disturbances are: a pause of a node, a lasting fault (of a link, a disk or a clock), the start or "
-    "stop of a node, and a change of the consumers or of their assigned queues. A disturbance in another broker group counts only if it "
+    "the disturbance has ended. The disturbances are: a pause of a node, a lasting fault (of a link, a disk or a clock), the start or stop "
+    "of a node, and a change of the consumers or of their assigned queues. A disturbance in another broker group counts only if it "
     "overlaps with a disturbance of the message's own broker group or with the 45 s after that, or if it ends when the test ends all "
-    "faults of the whole cluster at once. Exception: the time limit does not apply to a consumer group that is paused or has a rate "
-    "limit, or whose handlers cannot keep up.",
+    "faults of the whole cluster at once.",
     source=SCHEDULE,
     kind="eventually",
     mutants=("delay_too_late",),
@@ -174,8 +173,7 @@ def punctual(history: History) -> Witnesses:
     "Every delayed message whose send got SEND_OK is delivered, even if brokers crash. The time limit is that of P-DLY-2: 2 s after the "
     "message is due, or 47 s after the end of the last disturbance (such as a crash and restart of a broker), whichever is later. "
     "Exception: a delayed message may never be delivered if faults have destroyed every copy of it that SEND_OK promised (P-LOSS-1). "
-    "Exception: a delayed message is not delivered if its topic was deleted before the message was due. Exception: the time limit does "
-    "not apply to a consumer group that is paused or has a rate limit, or whose handlers cannot keep up.",
+    "Exception: a delayed message is not delivered if its topic was deleted before the message was due.",
     source=NONE_LOST,
     kind="eventually",
     mutants=("delay_progress_runs_ahead",),

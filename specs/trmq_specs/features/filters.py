@@ -126,11 +126,9 @@ def only_matches(history: History) -> Witnesses:
     "P-FIL-2",
     "A consumer group receives every message whose send got SEND_OK and for which the group's SQL92 filter (a condition on a message's "
     "properties) is true, within 60 s after the last fault. This requires that all consumers of the consumer group use the same filter. "
-    "This requires also that the brokers have enablePropertyFilter=true, if the consumers pull. Exception: the promise does not apply to "
-    "a message that faults have destroyed (P-LOSS-1), or that retention, compaction or an operator has deleted. Exception: a consumer "
-    "group need not get the messages before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has "
-    "moved it. Exception: the time limit does not apply to a consumer group that is paused or has a rate limit, or whose handlers cannot "
-    "keep up.",
+    "This requires also that the brokers have enablePropertyFilter=true, if the consumers pull. Exception: the promise does not apply to a "
+    "message that faults have destroyed (P-LOSS-1), or that retention, compaction or an operator has deleted. Exception: a consumer group "
+    "need not get the messages before the offset at which it starts as a new group, or to which a seek or `trmq group reset` has moved it.",
     source=SQL,
     kind="eventually",
     mutants=("a_fraction_is_no_number", "a_pull_skips_the_record_at_its_limit"),

@@ -152,7 +152,7 @@ def nothing_beyond_confirm(history: History) -> Witnesses:
 @clause(
     "P-CQ-6",
     "If the consume queues (the indexes of the queues) are deleted and the broker rebuilds them from the commit log, they are the same as "
-    "before. Exception: the broker does not rebuild the entries of records that retention has deleted from the commit log.",
+    "before.",
     source=QUEUE,
     mutants=("rebuild_differs",),
 )
