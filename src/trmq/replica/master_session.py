@@ -193,13 +193,15 @@ class MasterSessions:
         if self.dismissed:
             raise PeerRefused(self.dismissed)
         now = self.clock()
-        unidentified = sum(session.identity is None for session in self._sessions)
-        if unidentified >= UNIDENTIFIED_MAX and not self._tokens.expected(now):
+        unidentified = [session for session in self._sessions if session.identity is None]
+        # Peers that need a token must not use up the places of Apache's slaves in haTrustedAddresses, which have none.
+        without_token = sum(not session.needs_token for session in unidentified)
+        needs_token = self.config.needs_ha_token(peer[0]) or without_token >= UNIDENTIFIED_MAX
+        if needs_token and len(unidentified) >= UNIDENTIFIED_MAX and not self._tokens.expected(now):
             raise PeerRefused(self._why_token(peer[0]))
-        if unidentified >= UNIDENTIFIED_MAX + LATECOMERS_MAX and not self._free_a_place():
+        if needs_token and len(unidentified) >= UNIDENTIFIED_MAX + LATECOMERS_MAX and not self._free_a_place():
             raise PeerRefused(self._why_token(peer[0]))
         self._accepted += 1
-        needs_token = self.config.needs_ha_token(peer[0]) or unidentified >= UNIDENTIFIED_MAX
         end = self.new_end(self.config.ha_transfer_batch_size)
         session = MasterSession(self.config, self.log, end, peer, self._accepted, now, needs_token=needs_token)
         self._sessions[session] = None

@@ -99,6 +99,14 @@ def test_the_address_with_the_most_peers_without_a_token_makes_room() -> None:
     assert rig.master.receive(slave, token + encode_report(0))
 
 
+def test_peers_that_need_a_token_do_not_keep_a_trusted_apache_slave_out() -> None:
+    rig = Rig(ha_token_required=True, ha_trusted_addresses=PEER[0])
+    for port in range(UNIDENTIFIED_MAX):
+        rig.master.accept(("10.0.0.9", port))
+    rig.connect(encode_report(900))
+    assert rig.master.replicas.acks() == [900]
+
+
 def test_heartbeats_keep_a_stalled_slave_only_for_a_while() -> None:
     rig = Rig()
     session = rig.connect(encode_report(100))
