@@ -540,7 +540,8 @@ def refused_is_nowhere(history: History) -> Witnesses:
     "P-ACK-6",
     "SEND_OK from a SYNC_MASTER means that at least minInSyncReplicas brokers, the master included, have the message's record. This is "
     "true however few slaves are in sync. Exception: the promise does not apply to a message with the property WAIT=false, with which the "
-    "producer asks the master not to wait.",
+    "producer asks the master not to wait. Exception: if inSyncReplicas is lower than minInSyncReplicas and enableAutoInSyncReplicas is "
+    "off, the master waits only for inSyncReplicas brokers.",
     source="org.apache.rocketmq.store.CommitLog#calcNeedAckNums, enableAutoInSyncReplicas",
     mutants=("lowered_to_one",),
     modes=SYNC_PAIR,

@@ -431,7 +431,9 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
     "When a slave starts, its master begins to replicate to it within 5 s, however many unidentified peers are connected to the master's "
     "replication port. A peer is unidentified if it has shown no token, which a trmq slave gets from its master before it connects to that "
     f"port. The check of this clause judges a slave's start only if at least {CROWD} connections to replication ports are open. Exception: "
-    "the promise does not apply if the slave stops or is paused before the master has served it.",
+    "the promise does not apply if the slave stops or is paused before the master has served it. Exception: an Apache slave has no "
+    "token, so the master refuses it while 64 other peers that need no token are connected. With authentication, only the addresses in "
+    "haTrustedAddresses need none.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),
