@@ -319,9 +319,9 @@ class Master:
             self.refuse(peer[0], str(error))
             return None
         for ip, count, allowed in self.sessions.replicas.surplus():
-            logger.warning(
-                "%d HA connections from %s, of which %d count as slaves: the others do not count as replicas for a send", count, ip, allowed
-            )
+            if self._repeats.is_new(f"surplus connections from:{ip}", trio.current_time()):
+                text = "%d HA connections from %s, of which %d count as slaves: the others do not count as replicas for a send"
+                logger.warning(text, count, ip, allowed)
         return session
 
     def _reason(self, session: MasterSession, group: BaseExceptionGroup[BaseException]) -> str:

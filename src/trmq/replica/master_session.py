@@ -212,11 +212,14 @@ class MasterSessions:
     def _free_a_place(self) -> bool:
         """Drop one peer that has yet to show its token: the oldest at the address with the most such peers. False if there is none.
 
-        Peers that connect again and again could otherwise hold all places, and keep the expected slave out.
+        Peers that connect again and again could otherwise hold all places, and keep the expected slave out. An address that has asked for
+        a token comes last, because that slave's TLS handshake may be under way.
         """
         waiting = [session for session in self._sessions if session.needs_token and session.identity is None]
         if not waiting:
             return False
+        slaves_addresses = self._tokens.askers(self.clock())
+        waiting = [session for session in waiting if session.peer[0] not in slaves_addresses] or waiting
         ((crowded, _),) = Counter(session.peer[0] for session in waiting).most_common(1)
         oldest = next(session for session in waiting if session.peer[0] == crowded)
         self.disconnect(oldest, "it has shown no token, and a newer connection needs its place")
@@ -256,6 +259,9 @@ class MasterSessions:
         """The connection has ended: its reports no longer count."""
         if session in self._sessions:
             del self._sessions[session]
+            # This peer has never counted. `on_members` asks the name servers, which a peer without credentials must not cause.
+            if session.needs_token and session.identity is None:
+                return
             self.replicas.leave(session.broker_id, session.peer[0], session.number)
             self.on_lag()
             self.on_members()

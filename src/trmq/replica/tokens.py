@@ -40,3 +40,7 @@ class Tokens(Generic[T]):
     def expected(self, now: float) -> set[T]:
         """The slaves that have a valid, unused token."""
         return {slave for until, slave, _ in self._out.values() if until > now}
+
+    def askers(self, now: float) -> set[str]:
+        """The IP addresses that have asked for a token that is still valid and unused."""
+        return {ip for until, _, ip in self._out.values() if until > now}

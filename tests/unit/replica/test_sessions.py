@@ -90,12 +90,14 @@ def test_unidentified_peers_do_not_keep_a_slave_out() -> None:
     assert rig.connect(token + encode_report(0)).broker_id == 1
 
 
-def test_the_address_with_the_most_peers_without_a_token_makes_room() -> None:
-    rig = Rig(ha_token_required=True)
+@pytest.mark.parametrize("addresses", [1, 250])
+def test_peers_without_a_token_make_room_before_the_expected_slave_does(addresses) -> None:
+    rig, changes = Rig(ha_token_required=True), []
+    rig.master.on_members = lambda: changes.append("members")
     token = rig.token()
     slave = rig.master.accept(PEER)
-    strangers = [rig.master.accept(("10.0.0.9", port)) for port in range(300)]
-    assert list(rig.dropped) == strangers[: 300 - 127]
+    strangers = [rig.master.accept((f"10.0.1.{port % addresses}", port)) for port in range(300)]
+    assert (list(rig.dropped), changes) == (strangers[: 300 - 127], [])
     assert rig.master.receive(slave, token + encode_report(0))
 
 
