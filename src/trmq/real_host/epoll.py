@@ -21,5 +21,5 @@ if sys.platform == "linux" and hasattr(select, "epoll"):
 
 def new_epoll() -> Epoll:
     if sys.platform != "linux":
-        raise NotImplementedError("only Linux has epoll")
+        raise NotImplementedError("trmq cannot watch sockets with epoll on this operating system: only Linux has that system call")
     return select.epoll()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 
-NOT_ON_WINDOWS = "Windows cannot pass a descriptor over a socket"
+NOT_ON_WINDOWS = "trmq cannot pass a socket to another process on Windows, which cannot send a file descriptor over a socket"
 
 
 def send_descriptor(channel: socket.socket, data: bytes, descriptor: int) -> None:

@@ -148,7 +148,7 @@ class DedicatedThread:
 
 def _new_eventfd(*, blocks: bool) -> int:
     if sys.platform != "linux":
-        raise NotImplementedError("only Linux has eventfd")
+        raise NotImplementedError("trmq cannot wake a thread with eventfd on this operating system: only Linux has that system call")
     return os.eventfd(0, os.EFD_CLOEXEC | (0 if blocks else os.EFD_NONBLOCK))
 
 

@@ -32,7 +32,7 @@ def read_uncached(full_path: str, offset: int, size: int) -> bytes:
 
 def _read_directly(full_path: str, offset: int, size: int) -> bytes:
     if sys.platform == "win32":
-        raise OSError(errno.EINVAL, "Windows has no direct reads")
+        raise OSError(errno.EINVAL, "trmq cannot bypass the page cache (O_DIRECT) to read a file on Windows")
     skipped = offset % ALIGNMENT
     blocks = (skipped + size) // ALIGNMENT + 1
     fd = os.open(full_path, OPEN_FLAGS | os.O_RDONLY | O_DIRECT)

@@ -98,7 +98,11 @@ async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapp
                 said.add(warning)
                 logger.warning("%s", warning)
     if said:
-        logger.info("%s can now be used at all its ports", name)
+        logger.info(
+            "the peer machine %s can now be used at all its ports: this server's connection checks have passed, so its earlier warnings "
+            "about these ports no longer apply",
+            name,
+        )
 
 
 async def _problem(host: Host, client: RemotingClient, address: Address, port: Port) -> str | None:

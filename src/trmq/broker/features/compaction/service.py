@@ -87,7 +87,10 @@ class Compaction(Feature):
                     await trio.lowlevel.checkpoint()
         except FAILURES as error:
             self.used = True
-            self._complain(f"the snapshots of compaction topics cannot be read, so retention deletes no commit log file: {error}")
+            self._complain(
+                "the snapshots of compaction topics (copies of the newest message of each message key) cannot be read, so retention "
+                f"deletes no commit log file: {error}"
+            )
             return False
         return True
 

@@ -121,8 +121,9 @@ class Snapshots:
     def _take_seal(self, phy: int, size: int) -> None:
         if (record := self.record(phy, size)) is None:
             logger.error(
-                "a snapshot of a compaction queue is lost, because its last record, at log offset %d, was damaged and given up "
-                "(discarded by an operator)",
+                "a compaction topic may have lost messages: the snapshot of one queue (a copy of the newest message of each message key) "
+                "is unusable, because its last record, at log offset %d, was damaged and given up (discarded by an operator); check "
+                "your compaction topics for missing or outdated values, and send those again",
                 phy,
             )
             return
@@ -214,7 +215,8 @@ class Snapshots:
             text = bytes(record[-2 * DIGITS - 1 : -1])
             if not text.isdigit():
                 raise CorruptRecord(
-                    f"the record at log offset {phy} is not a part of a compaction snapshot, as it should be; run `trmq store check`"
+                    f"the record at log offset {phy} is not a part of a compaction snapshot (a copy of the newest message of each message "
+                    "key), as it should be; run `trmq store check`"
                 )
             if len(self._lasts) == LASTS_MAX:
                 self._lasts.clear()

@@ -264,7 +264,7 @@ class SlaveRole:
                     end = min(end, self._joining.master_end)
         await service.flush()
         await lost.forget()
-        logger.info("the log is complete again, so this broker may become the master")
+        logger.info("this slave has caught up after it cut off the damaged end of its commit log, so it may become the master again")
 
     # --- tables
 
