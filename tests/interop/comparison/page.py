@@ -29,8 +29,9 @@ A command passes if its output is equal field by field on both clusters, each ti
 After many commands, the script runs another command that shows their effect, and that output must be equal too.
 Options that the script does not use are not compared.
 
-Of the commands that differ, {partly} are still compared, except for the fields that the remark names.
-For the other commands that differ, the test checks only whether they fail.
+The table marks a command as "differs" if it behaves differently with trmq than with Apache's servers. For {partly} of these commands, the
+test still compares the two outputs, except for the fields that the table's column "Remark" names. For the others, the test checks only
+that the command fails on trmq if its remark says so, and otherwise does not fail.
 Apache's output is recorded in `tests/unit/golden/`. To record it again, run the same test file with `--profile long`.
 
 | Command | Result | Compared outputs | Remark |
@@ -40,19 +41,21 @@ Apache's output is recorded in `tests/unit/golden/`. To record it again, run the
 ## What is not compared
 
 * The addresses of the servers, the consumer's client id and the directory of exported files are replaced by names.
-* The unique keys of messages are numbered in the order of their appearance. An offset message id keeps its log offset.
+* Before the test compares two outputs of `mqadmin`, it replaces each unique key (message id) by a number, in the order of appearance.
+  In an offset message id, it replaces the broker's address, and still compares the commit log offset.
 * The widths of columns, empty lines and the frames of Java's stack traces are dropped. The texts of errors are compared.
 * The lines of {unordered} are sorted, because they come from a hash table.
 * Where `getUser` or `listUser` shows the effect of another command, the password is left out.
 
-The following fields cannot be equal on two clusters, so the test ignores them. It would not notice a wrong time or rate:
+The test compares the output of `mqadmin` on a trmq cluster and on an Apache cluster. The following fields cannot be equal on two
+clusters, so the test ignores them. It therefore does not prove that trmq reports correct times or rates:
 
 | Field | In |
 | --- | --- |
 {masks}
 
-Both systems run with `slaveReadEnable=true`, whose defaults differ. They also run with `autoCreateSubscriptionGroup=false`, so that no
-command creates a group as a side effect.
+In the test, both trmq and Apache RocketMQ run with `slaveReadEnable=true`; this setting is true by default in trmq, and false in Apache
+RocketMQ. Both also run with `autoCreateSubscriptionGroup=false`, so that no command creates a group as a side effect.
 """
 
 

@@ -16,7 +16,10 @@ class Differs(NamedTuple):
 OWN_KEYS = "trmq prints only the settings that it supports; Apache prints all of its settings"
 NO_PASSWORD = Differs("trmq shows no password; the other columns are equal", r"^\w+ (\S+) (?:Normal|Super) ")
 DIFFERS = {
-    "getBrokerConfig": Differs(f"{OWN_KEYS}. trmq also prints one setting that it ignores: see `exportMetrics`"),
+    "getBrokerConfig": Differs(
+        f"{OWN_KEYS}. trmq also prints `clientCallbackExecutorThreads`, a setting that it ignores, "
+        "because the command `exportMetrics` reads it"
+    ),
     "getNamesrvConfig": Differs(OWN_KEYS),
     "getControllerConfig": Differs(OWN_KEYS),
     "brokerStatus": Differs("trmq adds fields about replication and its event loop, and names some latency classes differently"),
@@ -56,24 +59,30 @@ NOT_APPLICABLE = {
 """Those that the script runs must be refused with code 3 and a reason."""
 ANSWER_ONLY = {
     "cleanUnusedTopic": (
-        "no topic is unused. If a broker starts with queues whose topic is not in its metadata, the systems differ: "
-        "trmq adds the topic again and keeps the queues; on Apache this command removes them"
+        "the command removes the queues of unknown topics. The test has no such queues, so its equal output on trmq and Apache "
+        "proves little. If a broker starts with queues whose topic is not in its metadata, the systems differ: "
+        "trmq adds the topic again and keeps the queues; on Apache this command removes the queues"
     ),
     "switchTimerEngine": "trmq has one engine, so there is nothing to switch: it accepts `-e F`, and refuses RocksDB",
     "triggerLiteDispatch": (
-        "both brokers have dispatched the client's messages already. On trmq it ends the pause after a read error of a lite topic; "
+        "the command makes a broker offer the waiting messages of lite topics to a consumer. In the test, trmq's and Apache's brokers have "
+        "done that already, so their equal output proves little. After a read error, trmq's broker waits before it reads that lite topic "
+        "again, and the command ends this wait; "
         "`tests/simulated/broker/features/test_lite_faults.py` shows that"
     ),
 }
 """Commands whose output is equal, but would also be equal if the server did nothing and answered with success."""
 NOTES = {
-    "cloneGroupOffset": "to a group that is offline",
+    "cloneGroupOffset": "the test clones the offsets to a consumer group that is offline",
     "consumerStatus": "the file with the consumer's state is not compared",
     "exportMetrics": "mqadmin reads `cpuNum` from the setting `clientCallbackExecutorThreads`; trmq reports 1 there, only for this command",
-    "getBrokerEpoch": "of a group with an empty log. Later the offsets differ, because trmq also writes its metadata to the log",
+    "getBrokerEpoch": (
+        "the test compares the output for a broker group with an empty commit log. "
+        "Once the log has records, trmq's offsets differ from Apache's, because trmq also writes its metadata to the log"
+    ),
     "haStatus": (
-        "of an idle master and slave without a controller. "
-        "With a controller, the offsets differ, because trmq also writes its metadata to the log"
+        "trmq's output equals Apache's for an idle master and slave without a controller. "
+        "With a controller, trmq's offsets differ from Apache's, because trmq also writes its metadata to the log"
     ),
     "resetOffsetByTime": "the group that is online is at the end already; `tests/interop/clients/test_mqadmin.py` moves one back on trmq",
     "setConsumeMode": "a Java consumer then pops or pulls; the effect of `-q` is not compared",
