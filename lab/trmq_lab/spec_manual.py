@@ -33,9 +33,10 @@ names the subject's *models*: small, simplified implementations that the checks 
 
 There are three kinds of clause:
 
-- *must*: the statement is true in every history.
+- *must*: the statement is true in every history (the recorded events of one test run).
 - *eventually*: the statement becomes true within the time limit that the clause gives.
-- *may*: the statement describes something that can happen and is allowed. The repository contains a saved history in which it happens.
+- *may*: the statement describes something that can happen and is allowed. The repository contains the recorded events of a test run
+  in which it happens.
 
 If a clause has *exemptions*, they are listed below its statement. An exemption is either an *exception*, a case in which the promise does
 not apply, or a *condition*, which must be true for the promise to apply. The table below each clause has these rows, among others:
@@ -44,9 +45,10 @@ not apply, or a *condition*, which must be true for the promise to apply. The ta
 | --- | --- |
 | Kind | The kind of the clause: *must*, *eventually* or *may*. *Seen by clients* means that the clause's check needs only requests and \
 answers, so it can check any cluster. The checks of the other clauses must also observe the disks and the network connections. |
-| Where | The deployments to which the clause applies: `single` (one master), `masters` (several masters without slaves), `async-pair` or \
-`sync-pair` (a master and a slave, with asynchronous or synchronous replication), `controller` (controller mode), `vote` (Raft mode). \
-"every deployment" stands for the first four, which have no elections. For the last two, see also the pages on \
+| Where | The deployments to which the clause applies: `single` (one master), `masters` (several masters without slaves), `async-pair` \
+(a master and a slave, with asynchronous replication), `sync-pair` (the same with synchronous replication), `controller` \
+(controller mode), `vote` (Raft mode). "every deployment" stands for the four without elections: `single`, `masters`, `async-pair` and \
+`sync-pair`. It does not say whether the clause holds in controller mode or Raft mode. For these two modes, see the pages on \
 [elections](spec/elections.md), [Raft](spec/raft.md) and [the controller](spec/controller.md). |
 | Faults | The kinds of fault that matter for the clause. [The tables of faults](../internals/fault-counts.md) explain their names. \
 "any or none" means that the clause is not about a particular kind of fault. |

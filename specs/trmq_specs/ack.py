@@ -275,7 +275,8 @@ class ReplicaState:
 
 @dataclass
 class Write:
-    """Model: one request that stores records, the number of copies that it needs, and the answers that its existing copies justify."""
+    """Model: one request that stores records (such as a send), how many brokers must have these records, and which answer the master may
+    give to the client, given the brokers that have the records so far."""
 
     read: WriteRead
     master: BrokerStarted
@@ -422,12 +423,12 @@ def ok_without_slaves(history: History) -> Iterator[object]:
 
 @clause(
     "P-ACK-3",
-    "If a message has the property WAIT=false, the master answers within 0.25 s, without waiting for the flush to disk or for a slave. The "
-    "answer never reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, the "
-    "answer to a send may take 10 s longer. Exception: if the master's process is paused during a send, the answer to that send has no "
-    "time limit. Exception: the master ignores WAIT=false in the copy of a failed message that a consumer sends to its retry topic, "
-    "because the consumer then commits its offset beyond the original message. Exception: the master ignores WAIT=false in a batch that "
-    "comes through Apache's proxy.",
+    "If a message has the property WAIT=false, the master answers within 0.25 s, without waiting for the flush to disk or for a slave. "
+    "The answer never reports a timeout of the flush or of a slave. Exception: while the master's disk is slow, and for 10 s after that, "
+    "the answer to a send with WAIT=false may take 10 s longer than the usual 0.25 s. Exception: if the master's process is paused during "
+    "a send, the answer to that send has no time limit. Exception: the master ignores WAIT=false in the copy of a failed message that a "
+    "consumer sends to its retry topic, because the consumer then commits its offset beyond the original message. Exception: the master "
+    "ignores WAIT=false in a batch that comes through Apache's proxy.",
     source="org.apache.rocketmq.store.CommitLog#needHandleHA",
     mutants=("unwaited_waits",),
 )
@@ -449,9 +450,10 @@ def unwaited_is_answered_at_once(history: History) -> Witnesses:
     "P-ACK-4",
     "If the slaves do not acknowledge a record, the master still answers the send exactly once, within slaveTimeout or syncFlushTimeout, "
     "whichever is longer, plus 0.25 s. The record stays in the master's commit log until the record expires, the master's machine fails, "
-    "the log is corrupted, or the master becomes a slave. Exception: no answer is required if the producer's connection ends or the master "
-    "stops before the answer. Exception: while the master's disk is slow, and for 10 s after that, the answer may take 10 s longer. "
-    "Exception: if the master's process is paused during a request, the answer to that request has no time limit.",
+    "the log is corrupted, or the master becomes a slave. Exception: no answer is required if the producer's connection ends or the "
+    "master stops before the answer. Exception: while the master's disk is slow, and for 10 s after that, the answer to a send may come "
+    "up to 10 s after its usual time limit (slaveTimeout or syncFlushTimeout, plus 0.25 s). Exception: if the master's process is paused "
+    "during a request, the answer to that request has no time limit.",
     source=TRANSFER,
     kind="eventually",
     mutants=("slave_timeout_forgotten", "late_record_dropped"),
@@ -511,8 +513,8 @@ def everyone_is_answered(history: History) -> Witnesses:
 @clause(
     "P-ACK-5",
     "If a master refuses a message because fewer than minInSyncReplicas brokers are in sync, no broker has that message in its commit "
-    "log. Exception: if the producer has sent the same message more than once, a master may have accepted and stored it in another "
-    "attempt.",
+    "log. Exception: if the producer has sent the same message more than once, the message may be in a commit log although a master "
+    "refused one attempt, because a master may have accepted and stored another attempt.",
     source="org.apache.rocketmq.store.CommitLog#asyncPutMessage",
     mutants=("refused_is_stored",),
     upstream="not in DLedger mode",
@@ -619,10 +621,10 @@ def written_before_ok(history: History) -> Witnesses:
     "SLAVE_NOT_AVAILABLE, never with SEND_OK. The master answers at once, or under SYNC_FLUSH after the flush. The master may take 0.25 s "
     "to notice that no slave is connected, also after a pause of its process. Exception: the promise does not apply to a message with the "
     "property WAIT=false, with which the producer asks the master not to wait. Exception: while the master's disk is slow, and for 10 s "
-    "after that, the answer may take 10 s longer. Exception: the promise does not apply to a send that a pause of the master's process "
-    "interrupts. Exception: if minInSyncReplicas is 2 or more, a master without a slave refuses the message instead (P-ACK-7). Exception: "
-    "under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT if the flush takes longer than syncFlushTimeout. Exception: the promise does not "
-    "apply if a slave connects before the master has answered.",
+    "after that, the answer SLAVE_NOT_AVAILABLE to a send may come up to 10 s late, instead of at once. Exception: the promise does not "
+    "apply to a send that a pause of the master's process interrupts. Exception: if minInSyncReplicas is 2 or more, a master without a "
+    "slave refuses the message instead (P-ACK-7). Exception: under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT if the flush takes longer "
+    "than syncFlushTimeout. Exception: the promise does not apply if a slave connects before the master has answered.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -757,16 +759,16 @@ def sends_succeed_again(history: History) -> Witnesses:
 @clause(
     "P-ACK-13",
     "The status in a master's answer says truthfully which flush or copy the stored record still lacks. The master answers "
-    "FLUSH_DISK_TIMEOUT or FLUSH_SLAVE_TIMEOUT only after that timeout has elapsed. It answers SLAVE_NOT_AVAILABLE only if no connected "
-    "slave had reported its log offset. It refuses a request for too few replicas only if fewer than minInSyncReplicas brokers are in "
-    "sync. In all other cases it reports success, and only after the flush and the copies that its settings require. Exception: some "
-    "requests get the error SYSTEM_ERROR instead of a timeout status. These are the ack of a popped message, a consumer's request to take "
-    "a failed message back for a retry, the recall of a scheduled message, and the requests of `trmq ha resend`. Exception: the copy of a "
-    "failed message that a consumer (such as Java's) sends to its retry topic gets SYSTEM_ERROR instead of a timeout status, unless it "
-    "comes directly from trmq's client. Exception: instead of SLAVE_NOT_AVAILABLE, the master reports success for the ack of a popped "
-    "message, a request to take a failed message back, and the recall of a scheduled message. It reports SYSTEM_ERROR for a request of "
-    "`trmq ha resend`. Exception: for a message with the property WAIT=false, the master reports success without waiting for the flush or "
-    "for a slave (P-ACK-3).",
+    "FLUSH_DISK_TIMEOUT or FLUSH_SLAVE_TIMEOUT only after that timeout has elapsed. It answers SLAVE_NOT_AVAILABLE only if, when the "
+    "request arrived, no connected slave had yet told the master where the slave's log ends. It refuses a request for too few replicas "
+    "only if fewer than minInSyncReplicas brokers are in sync. In all other cases it reports success, and only after the flush and the "
+    "copies that its settings require. Exception: some requests get the error SYSTEM_ERROR instead of a timeout status. These are the ack "
+    "of a popped message, a consumer's request to take a failed message back for a retry, the recall of a scheduled message, and the "
+    "requests of `trmq ha resend`. Exception: the copy of a failed message that a consumer (such as Java's) sends to its retry topic gets "
+    "SYSTEM_ERROR instead of a timeout status, unless it comes directly from trmq's client. Exception: instead of SLAVE_NOT_AVAILABLE, "
+    "the master reports success for the ack of a popped message, a request to take a failed message back, and the recall of a scheduled "
+    "message. It reports SYSTEM_ERROR for a request of `trmq ha resend`. Exception: for a message with the property WAIT=false, the "
+    "master reports success without waiting for the flush or for a slave (P-ACK-3).",
     source="org.apache.rocketmq.store.CommitLog#handleDiskFlushAndHA, #calcNeedAckNums",
     mutants=("lowered_at_once", "a_late_ack_succeeds"),
     upstream="not compared",
@@ -827,9 +829,10 @@ def readers_follow_the_quorum(history: History) -> Witnesses:
 
 @clause(
     "P-ACK-16",
-    "For any log offset, a master knows whether a request whose records end at or below that offset still waits for its answer. While "
-    "such a request waits, the master sends nothing to a new slave that begins to copy at that offset, and so skips the earlier part of "
-    "the log. Otherwise that slave's reports would acknowledge a record that the slave does not have.",
+    "For any log offset, a master knows whether a send (or another request that stores records) whose records end at or below that offset "
+    "still waits for its answer. The master needs this for a new slave that begins to copy at that offset, and that therefore never gets "
+    "the earlier records. The master sends nothing to this slave until all such requests are answered. Otherwise the slave's reports "
+    "would count as a copy of a record that the slave does not have.",
     source=TRANSFER,
     mutants=("no_send_seems_to_wait",),
     upstream="not compared",
@@ -849,11 +852,11 @@ def waiting_requests_are_known(history: History) -> Witnesses:
 @clause(
     "P-ACK-17",
     "If one slave stays dead, paused, cut off or slow, and the master can do without it, the broker group serves again within "
-    f"{SPARES_S:g} s. Within that time, a producer that keeps sending gets SEND_OK again, and a consumer gets three of these messages. The "
-    "master can do without the slave if it needs two copies in a group of three brokers, or if enableAutoInSyncReplicas is on and at "
-    "least minInSyncReplicas brokers remain in sync. Exception: enableAutoInSyncReplicas does not help against a slow slave that stays "
-    "connected and less than haMaxGapNotInSync bytes behind. If the master needs that slave's copy, and the copy takes longer than "
-    "slaveTimeout, the send gets FLUSH_SLAVE_TIMEOUT.",
+    f"{SPARES_S:g} s. Within that time, a producer that keeps sending gets SEND_OK again, and a consumer gets at least three of the "
+    "messages that this producer sends (the tests wait for three). The master can do without the slave if it needs two copies in a group "
+    "of three brokers, or if enableAutoInSyncReplicas is on and at least minInSyncReplicas brokers remain in sync. Exception: "
+    "enableAutoInSyncReplicas does not help against a slow slave that stays connected and less than haMaxGapNotInSync bytes behind. If "
+    "the master needs that slave's copy, and the copy takes longer than slaveTimeout, the send gets FLUSH_SLAVE_TIMEOUT.",
     source=NEED,
     kind="eventually",
     mutants=("the_quorum_is_never_lowered",),

@@ -6,8 +6,8 @@ that the same messages reach the applications of a consumer group.
 
 Delivery depends on a broker's files outside the commit log: the files with the consumer offsets, the progress of delayed messages, and the
 topics. After a power loss, each of these files may be newer than the log. A file may also belong to an earlier topic of the same name, or
-come from a machine whose log has diverged. The messages that must stay in the log still reach the applications, whichever of these files
-survive a power loss.
+come from a machine whose log has diverged. Whichever of these files survive a power loss, the applications still get each message that the
+broker must keep in its log: a message that got SEND_OK, unless faults destroyed every copy that SEND_OK promised (P-LOSS-1).
 
 A *send-back* is the request with which a consumer returns a failed message to the broker. The broker then stores a copy for a retry.
 
@@ -18,8 +18,8 @@ A *send-back* is the request with which a consumer returns a failed message to t
   stored for the retry, for example at a master that waits neither for a flush nor for a slave.
 - A delayed message may never be delivered if its topic was deleted before the message was due.
 - After a master has restarted with an empty data directory, an application may miss some of that master's messages, if the application
-  pulls without waiting or chooses its own offsets. This master cannot distinguish an offset of its lost log from an offset that the
-  application chose.
+  pulls without long polling (it does not let the broker hold a pull), or chooses its own offsets. This master cannot distinguish an offset
+  of its lost log from an offset that the application chose.
 """
 
 from __future__ import annotations
@@ -57,8 +57,8 @@ DEAD = "%DLQ%"
 
 @dataclass
 class Debts:
-    """Model: the copies of messages that SEND_OK and accepted send-backs have promised, and which of these copies remain after later
-    faults."""
+    """Model: which brokers must have a message because its send got SEND_OK, or because a broker accepted it back from a consumer for a
+    retry. The model also tracks which of these brokers must still have the message after later faults."""
 
     masters: Masters = field(default_factory=Masters)
     sent: dict[str, Owed] = field(default_factory=dict)  # message id → the copies of its send
@@ -135,9 +135,10 @@ def whatever_is_owed_arrives(history: History) -> Witnesses:
 @clause(
     "P-ALO-4",
     "After a topic is deleted, no consumer gets a message that was sent to the topic before the deletion. This is true whichever broker "
-    "becomes the master. Exception: a consumer may get a message of a deleted topic if no slave was present to learn of the deletion. "
-    "Exception: a consumer may get a delayed message of a deleted topic if, at the deletion, the message's brokers had not yet run for 70 "
-    "s without a fault since the message was due.",
+    "becomes the master. Exception: a consumer may get a message of a deleted topic if the broker group has slaves, but none of them was "
+    "present to learn of the deletion, and one of them later becomes the master. Exception: a consumer may get a delayed message of a "
+    "deleted topic if the deletion came before the message was due, or before the message's brokers had run for 70 s without a fault "
+    "after the due time.",
     source="org.apache.rocketmq.broker.processor.AdminBrokerProcessor#deleteTopic",
     mutants=("deleted_topics_come_back",),
 )

@@ -160,9 +160,10 @@ def patience_ends(history: History) -> Witnesses:
 
 @clause(
     "P-STR-3",
-    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the promise "
-    "does not apply if the server stops, is paused or changes its role during the second after the bad request. Exception: while the "
-    "server's disk is full or failing, and for 15 s after that, the server may close the connection.",
+    "A server answers an unknown or malformed request with an error within a second, and keeps the connection open. Exception: the "
+    "promise does not apply if the server stops, is paused or changes its role during the second after the bad request. Exception: while "
+    "the server's disk is full or failing, and for 15 s after that, the server may close the connection on which it got an unknown or "
+    "malformed request.",
     source=REQUESTS,
     mutants=("strange_requests_are_dropped",),
     faults=("rogue-peer",),

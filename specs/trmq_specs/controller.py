@@ -13,7 +13,8 @@ these two facts. A broker whose machine has rebooted may have lost records that 
 **Not promised**:
 
 - The broker with the longest log of its broker group may lose an election. The controller knows only each broker's last heartbeat, which
-  may be old.
+  may be old. That broker then removes the records that the winner lacks. P-EL-13 says under which conditions no acknowledged message is
+  among them.
 - A broker outside the SyncStateSet may win an election in these cases: under `enableElectUncleanMaster=true`, in the broker group's first
   election, or after an operator has removed all members of the set with `trmq ha forget`.
 """
@@ -121,7 +122,8 @@ class SuccessorChosen(FeatureEvent):
 
 @dataclass
 class Register:
-    """Model: what the controller knows of one broker group. `owners` has the check code of each id, and `alive` the last heartbeats."""
+    """Model: what the controller knows of one broker group. It knows the last heartbeat of each live broker, and for each broker id the
+    code with which a broker claimed that id. The code shows whether a later claim comes from the same broker."""
 
     group: GroupDecided | None = None
     owners: dict[int, str] = field(default_factory=dict)
@@ -210,8 +212,8 @@ def stale_proposals_are_refused(history: History) -> Witnesses:
     "Each master epoch (the period that one election begins) has one master, and each epoch of the SyncStateSet (one version of the list "
     "of brokers in sync) has one set of members. Neither of the two epoch numbers ever decreases. A new master's epoch is higher than "
     "every epoch that a live broker has reported to the controller. Exception: the controller ignores a reported epoch of 2^30 or more. "
-    "Exception: the controller forgets both epoch numbers when an operator has removed the whole broker group from the controller with "
-    "`mqadmin cleanBrokerMetadata`.",
+    "Exception: the controller forgets a broker group's master epoch and the epoch of its SyncStateSet when an operator has removed the "
+    "whole broker group from the controller with `mqadmin cleanBrokerMetadata`.",
     source="ref:ha-semantics#P-CTL-1, #P-SSS-1",
     modes=CONTROLLER,
     mutants=("a_change_keeps_the_epoch_of_the_set", "reported_epochs_are_ignored"),
@@ -231,9 +233,9 @@ def one_state_per_epoch(history: History) -> Witnesses:
     "P-CTL-4",
     "The controller elects a live member of the SyncStateSet (the master and the slaves that are in sync with it) as the new master. No "
     "other live member has reported a newer epoch than the winner, or a longer log in the same epoch, unless an operator has chosen the "
-    "winner with `trmq ha elect`. Exception: the promise does not apply to an election while the SyncStateSet is empty. Exception: trmq's "
-    "brokers also report the start of their log, and whether their machine has rebooted. Among these brokers, the controller chooses by "
-    "the rules of P-CTL-7 instead.",
+    "winner with `trmq ha elect`. Exception: the promise does not apply to an election while the SyncStateSet is empty. Exception: among "
+    "trmq's brokers, the controller does not choose the new master by the newest epoch and the longest log alone. It also considers where "
+    "each broker's log starts, and whether the broker's machine has rebooted (P-CTL-7).",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     upstream="offsets that differ by 2 GiB or more are compared wrongly (ref:ha#H22)",
     modes=CONTROLLER,
@@ -248,10 +250,12 @@ def the_best_member_wins(history: History) -> Witnesses:
 @clause(
     "P-CTL-5",
     "If a member of the SyncStateSet (the master and the slaves that are in sync with it) is alive and sends heartbeats to the "
-    f"controller, the broker group has a live master within {SETTLES_S:g} s after the last change in the group. By then the controller has "
-    "also replaced a master that asks for a successor (for example because its disk is full), if there is a suitable successor. A "
-    "suitable successor is a member that has the best log (the newest epoch, then the highest offset) of all live members, the master "
-    "included. A suitable successor also offers to become the master, and its machine has not rebooted.",
+    f"controller, the broker group has a live master within {SETTLES_S:g} s after the group's last change. A change is any request to the "
+    "controller other than a heartbeat, or a change in a broker's state, such as a start or a crash. By then the controller has also "
+    "replaced a master that asks for a successor (for example because its disk is full), if there is a suitable successor. A suitable "
+    "successor is a member that has the best log (the newest epoch, then the highest offset) of all live members, the master included. A "
+    "suitable successor also offers in its heartbeat to become the master, which an unhealthy or stopping broker does not do. Its machine "
+    "has not rebooted since it last caught up with a master.",
     source="ref:ha-semantics#P-CTL-5",
     kind="eventually",
     upstream="a master with a full disk stays the master",
@@ -273,9 +277,11 @@ def a_live_member_leads(history: History) -> Witnesses:
     "Unless an operator chooses another master (with `trmq ha elect` or `trmq ha transfer`), the controller replaces a live master in "
     "only two cases. In the first case, the master asks for a successor (for example because its disk is full), and the successor has the "
     "best log (the newest epoch, then the highest offset) of all live members of the SyncStateSet, the master included. In the second "
-    "case, the successor has every committed record, and also older records than the master has. In both cases, the successor must be a "
-    "member of the SyncStateSet that offers to become the master, and whose machine has not rebooted. Exception: a master can itself name "
-    "a successor, as an operator can. It does so to transfer leadership, for example when it is unhealthy, or for leader balancing. "
+    "case, the master is healthy, but its log starts later than a slave's log. The controller then by itself makes that slave the "
+    "successor, if the slave has every committed record (every record that consumers may read). In both cases, the successor must be a "
+    "member of the SyncStateSet that offers in its heartbeat to become the master, which an unhealthy or stopping broker does not do. The "
+    "successor's machine must not have rebooted since the successor last caught up with a master. Exception: a master can itself name a "
+    "successor, as an operator can. It does so to transfer leadership, for example when it is unhealthy, or for leader balancing. "
     "Exception: the controller holds a new election if the master registers again after a restart of its process.",
     source="ref:ha-semantics#P-CTL-1, #P-CTL-6",
     modes=CONTROLLER,
@@ -303,9 +309,11 @@ def a_live_master_stays(history: History) -> Witnesses:
     "If the master of a group of trmq brokers dies, the controller elects a live member of the SyncStateSet (the master and the slaves "
     "that are in sync with it). The candidates are the live members whose machines have not rebooted, or all live members if all their "
     "machines have rebooted. Unless an operator has chosen the winner with `trmq ha elect`, the winner is the candidate that has the "
-    "newest epoch, and then the highest offset, of all candidates. Among equal candidates, the one whose log starts earliest wins, because "
-    "it has older records. If all candidates have every committed record, the controller compares the start of the logs first, and only "
-    "then the epoch and the offset. Exception: if the SyncStateSet is empty, an operator can choose any live broker.",
+    "newest epoch (the number of the last election in its log), and then the highest offset, of all candidates. Among equal candidates, "
+    "the one whose log starts earliest wins, because it has older records. The order of these comparisons is different if all candidates "
+    "are sure to have every record that consumers may have read, as under allAckInSyncStateSet=true without a reboot. The controller then "
+    "compares the start of the logs first, and only then the epoch and the offset. Exception: if the SyncStateSet is empty, an operator "
+    "can choose any live broker.",
     source="ref:ha-semantics#P-CTL-6",
     upstream="its controller knows neither of reboots nor of the start of a log",
     modes=CONTROLLER,
@@ -336,9 +344,11 @@ def _rank(log: LogDescribed, position: tuple[int, int], *, start_first: bool) ->
     "If a broker group has no live master, and no operator chooses the winner with `trmq ha elect`, the controller delays the election "
     "for members of the SyncStateSet that may have a better log (a newer epoch, or a higher offset in the same epoch) than the broker "
     "that would win now. After its own start, the controller waits up to one heartbeat timeout to hear from each member except the former "
-    "master. If the winner would be a broker whose machine has rebooted, and the SyncStateSet has other members, the controller waits up "
-    f"to {COMPARE_S:g} s for each member to report that it knows of no master. These {COMPARE_S:g} s begin when the first of the live "
-    "members has connected to the controller.",
+    "master. A broker whose machine has rebooted, and that has not caught up with a master since, may have lost records. If such a broker "
+    f"would win, and the SyncStateSet has other members, the controller waits up to {COMPARE_S:g} s for a heartbeat from each member that "
+    "shows that the member has noticed the loss of the master. That member's log then no longer grows, so the controller can compare the "
+    f"logs. These {COMPARE_S:g} s begin when the first of the live members has connected to the controller. When they end, the election "
+    "goes ahead without the missing heartbeats.",
     source="ref:ha#H24, #H28",
     upstream="its controller does not wait after a reboot",
     modes=CONTROLLER,
@@ -368,11 +378,12 @@ def elections_wait_for_better_logs(history: History) -> Witnesses:
 @clause(
     "P-CTL-9",
     "A broker group's first master is the broker that asks the controller for the election, unless another broker has reported a better "
-    "log (a newer epoch, or a higher offset in the same epoch). If there is a better log, the broker with the best of all logs that count "
-    "wins, provided that it is a trmq broker and that the asking broker has records too. Otherwise this request elects nobody. If the "
-    "group has run before this controller knew it, nobody wins until the brokers of all its data directories have reported their logs. "
-    "The log of an Apache broker counts only in a group that has run before, or when that broker itself asks. Exception: an operator can "
-    "choose any broker as the first master with `trmq ha elect`, without waiting for the other brokers.",
+    "log (a newer epoch, or a higher offset in the same epoch). If another broker has the best log, that broker wins. But if that broker "
+    "is an Apache broker, or if the asking broker's log is empty, this request elects nobody, and the group stays without a master until "
+    "a later request. A group may have run before this controller knew it. Its brokers then tell the controller how many data directories "
+    "the group has had, and nobody wins until that many brokers have reported their logs. The controller includes an Apache broker's log "
+    "in the comparison only in such a group, or when that Apache broker itself asks. Exception: an operator can choose any broker as the "
+    "first master with `trmq ha elect`, without waiting for the other brokers.",
     source="ref:ha#5.4",
     upstream="the first broker that asks wins",
     modes=CONTROLLER,
@@ -397,10 +408,12 @@ def the_first_master_has_the_best_log(history: History) -> Witnesses:
 @clause(
     "P-CTL-10",
     "A slave with a new data directory enters the SyncStateSet (the master and the slaves that are in sync with it) only when its own "
-    "heartbeat shows that it has a record, or when its master has no record. A broker that registers from a new address with the id of a "
-    "dead member of the SyncStateSet gets that id only while the broker group has no master. That broker must also have the log up to the "
-    "offset that the dead member reported as committed, or its machine must have rebooted. Exception: Apache's broker reports neither its "
-    "data directory nor, when it registers, the end of its log. So the controller does not apply these rules to Apache's broker.",
+    "heartbeat shows that its log is not empty, or when its master's log is empty too. The slave must also have caught up, like any other "
+    "slave. A broker that registers from a new address with the id of a dead member of the SyncStateSet gets that id only while the "
+    "broker group has no master. The registering broker must also have the log up to the offset that the dead member reported as "
+    "committed, unless the registering broker's own machine has rebooted. A reboot can explain a shorter log, which would otherwise "
+    "suggest an old copy of the data directory. Exception: Apache's broker reports neither its data directory nor, when it registers, the "
+    "end of its log. So the controller does not apply these rules to Apache's broker.",
     source="ref:ha#5.2, #H21",
     upstream="its controller knows nothing about data directories",
     modes=CONTROLLER,

@@ -8,8 +8,9 @@ A broker checks the data that it reads from its disk. Its *scrubber*, a backgrou
 files that it can derive from other files, and copies the other damaged data from another broker of its broker group. Until this repair is
 complete, the damage counts as a fault.
 
-A broker group *survives* damage to any files of one broker, if another broker has each damaged record. At the same time, the group may have
-any faults that destroy no data: clean stops, killed or paused processes, and network cuts.
+A broker group *survives* damage (it loses no acknowledged message and no metadata) to any files of one broker, if another broker has each
+damaged record. At the same time, the group may have any faults that destroy no data: clean stops, killed or paused processes, and network
+cuts.
 
 **Not promised**:
 
@@ -20,7 +21,7 @@ any faults that destroy no data: clean stops, killed or paused processes, and ne
   such checksums, and a power cut may destroy the newest checksums.
 - A query by message key may fail to notice damage in a part of the key index that has no checksum, as after an upgrade or a restore.
 - Damage may stay unrepaired while the scrubber (the background check of the files) is turned off and nobody reads the damaged part.
-- A broker may be unable to repair its log with data from an Apache broker, or from a broker of an earlier trmq release.
+- A broker may be unable to repair its log with data from an Apache broker, or from a trmq broker before release 0.5.0.
 - The content of a damaged tail file may be lost, because no other broker has this file. A tail file has the records that a broker removed
   from the end of its log.
 """
@@ -100,7 +101,8 @@ class MendAwaited(FeatureEvent):
 
 @dataclass
 class Damage:
-    """Model: the damage since the broker group's last repair, and whether the group has survived all damage so far."""
+    """Model: which files of which brokers are damaged and not yet repaired, and whether the broker group must still have all its data. It
+    must if only one broker was damaged at a time, another broker had each damaged record, and no machine rebooted before the repair."""
 
     paths: dict[str, set[str]] = field(default_factory=dict)  # by broker
     is_survived: bool = True
@@ -181,12 +183,13 @@ def nothing_changes(history: History) -> Witnesses:
 
 @clause(
     "P-DMG-3",
-    "A broker group repairs damaged files without an operator. After the last other fault has ended, the repair takes at most two passes "
-    f"of the scrubber (the background check of the files) plus {MENDS_S:g} s. After that time, no broker reports damage, all slaves follow "
-    "one master, and the logs of all brokers are equal. This requires damage that the broker group survives: only one broker is damaged, "
-    "another broker has each damaged record, and no other fault destroys data. This requires also that the scrubber is on "
-    "(scrubBytesPerSecond is not 0), and that the broker with the undamaged records is neither Apache's broker nor a broker of an earlier "
-    "trmq release that cannot send them.",
+    "A broker group repairs damaged files without an operator. The repair takes at most two passes of the scrubber (the background check "
+    f"of the files) plus {MENDS_S:g} s. This time begins with the damage or, if the group has further faults such as a crash or a network "
+    "cut, when the last of them has ended. After that time, no broker reports damage, all slaves follow one master, and the logs of all "
+    "brokers are equal. This requires damage that the broker group survives: only one broker is damaged, another broker has each damaged "
+    "record, and no other fault destroys data. This requires also that the scrubber (the background check of the files) is on, so "
+    "scrubBytesPerSecond is not 0. And the broker with the undamaged records must be able to send them for a repair, which Apache's "
+    "brokers and trmq's brokers before 0.5.0 cannot do.",
     source="ref:articles#reliability",
     upstream="no broker repairs its files from a replica",
     kind="eventually",

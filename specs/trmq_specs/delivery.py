@@ -25,8 +25,9 @@ of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-se
   consumers and users of `mq.reader` do), a crash of that consumer immediately after the commit may lose the offset too.
 - A commit of an offset may have no effect if the consumer dies before the broker has read the commit.
 - If the disk is slow, a committed offset may take longer than 5 s to reach the disk. Saving a commit takes several fsyncs.
-- After a broker has lost messages, it may fail to move one of Apache's consumers back to an earlier offset, if that consumer stores its own
-  offset and connects again more than `fileReservedTime` (the retention time) after the loss.
+- After a broker has lost messages, new messages get their offsets, so the broker normally moves consumers back to the first of these
+  offsets. It may fail to move one of Apache's consumers back, if that consumer stores its own offset and connects again more than
+  `fileReservedTime` (the retention time) after the loss. That consumer then skips those new messages.
 - trmq promises nothing about the delivery of a message that a filter excluded, or that retention, compaction or an operator deleted before
   it was read.
 - A new consumer group or a new broadcasting consumer need not get the messages before the offset at which it starts. A seek or `trmq group
@@ -213,9 +214,10 @@ class Progress:
 
 
 class Moves:
-    """Model: the former offsets of consumer groups that a broker has moved back. A consumer may commit its former offset until it pulls
-    from the new offset, and a commit in flight may arrive a moment later. A consumer ignores the move while it believes that the new master
-    is a slave."""
+    """Model: after a loss of messages, as in a failover, the master tells a consumer to go back to a lower offset. The model remembers the
+    higher offset that the consumer had before. The consumer may commit that higher offset until it pulls from the lower one, and a commit
+    in flight may arrive a moment later. While the consumer's old route still lists this master as a slave, the consumer ignores the
+    instruction and keeps its higher offset."""
 
     def __init__(self) -> None:
         self.sent: dict[GroupQueue, tuple[str, int]] = {}  # a member and its new offset
@@ -284,8 +286,9 @@ class StoredOffsets:
 
 
 class Saving:
-    """Model: a node may be unable to save offsets while it is paused or its disk has a fault. So a stop during such a fault counts as a
-    stop at the beginning of the fault."""
+    """Model: a broker may be unable to save consumer offsets while it is paused or its disk has a fault. So if it crashes during a pause,
+    or stops in any way during a disk fault, the tests expect only the offsets that would have survived a crash at the beginning of that
+    pause or fault."""
 
     def __init__(self) -> None:
         self.faults = Faults()
@@ -317,8 +320,9 @@ class Saving:
 
 
 class ServedClients:
-    """Model: the clients whose pulls from a queue a master has served since its start. Other clients may have read a log that is now lost,
-    so only the served clients are sure to know offsets of the current log."""
+    """Model: the clients whose pulls from a queue a master has served since its start. After a crash or a failover, the offset of any other
+    client may refer to lost messages, so the master may lower or refuse that client's commit. The tests therefore expect the master to keep
+    only the commits of the served clients unchanged."""
 
     def __init__(self) -> None:
         self.master: dict[str, str] = {}  # broker group → node
@@ -350,8 +354,8 @@ class ServedClients:
 
 
 class RetryCopies:
-    """Model: the copy that a send-back stores is as safe as a message sent to the same broker (P-LOSS-1). `gone` has the copies that faults
-    may have destroyed."""
+    """Model: if a consumer returns a failed message for a retry, the broker stores a copy, which is as safe as a message sent to the same
+    broker (P-LOSS-1). The model lists the copies that faults may have destroyed."""
 
     def __init__(self) -> None:
         self.masters = Masters()
@@ -399,13 +403,14 @@ def masters(history: History) -> Iterator[tuple[Event, set[str]]]:
 
 @clause(
     "P-OFF-1",
-    "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a commit "
-    "from a consumer that has died, it is not specified which offset the master returns, until the next commit. Exception: after the "
-    "master has crashed or was promoted, a commit may come from a consumer that this master has not yet served from the queue. It is then "
-    "not specified which offset the master returns, until the next commit. Exception: after an operator has run `trmq group reset`, the "
-    "master returns the new offset. It ignores commits for that queue until a consumer pulls from the new offset. Exception: the master "
-    "lowers a committed offset that may belong to lost messages or to a deleted topic (P-OFF-7). Exception: the master has no offset to "
-    "return after it has deleted the offsets of an idle consumer group (idleGroupExpirySec).",
+    "If a client asks a master for a consumer group's offset, the master answers with the last committed offset. Exception: after a "
+    "commit from a consumer that has died, it is not specified which offset the master returns, until the next commit. Exception: if a "
+    "master has restarted after a crash or was promoted, and a consumer commits an offset before this master has answered any of that "
+    "consumer's pulls from the queue, it is not specified which offset the master returns, until the next commit. Exception: after an "
+    "operator has run `trmq group reset`, the master returns the new offset. It ignores commits for that queue until a consumer pulls "
+    "from the new offset. Exception: the master lowers a committed offset that may belong to lost messages or to a deleted topic "
+    "(P-OFF-7). Exception: the master has no offset to return after it has deleted the offsets of an idle consumer group "
+    "(idleGroupExpirySec).",
     source=OFFSETS,
     mutants=("commits_are_forgotten",),
 )
@@ -447,9 +452,9 @@ def nothing_unfinished_is_passed(history: History) -> Witnesses:
     "All committed consumer offsets survive a clean stop of the master. After a crash or a power loss, the master still has the commits "
     "(P-OFF-1) that were made 5 s or more before that fault, if the master restarts with its disk. The 5 s are the default of "
     "flushConsumerOffsetInterval. Exception: if the master stops in any way while its disk is slow or refuses writes, or crashes within "
-    "15 s after that, the stop counts as a crash at the beginning of the disk's fault. Exception: a crash while the master's process is "
-    "paused counts as a crash at the beginning of the pause. Exception: writing the offsets to disk may take 0.5 s, so a crash may also "
-    "destroy a commit that was made up to 5.5 s before it.",
+    "15 s after this disk fault has ended, it may lose all offsets that were committed since 5 s before the disk fault began. Exception: "
+    "if the master crashes while its process is paused, it may lose all offsets that were committed since 5 s before the pause began. "
+    "Exception: writing the offsets to disk may take 0.5 s, so a crash may also destroy a commit that was made up to 5.5 s before it.",
     source=f"{OFFSETS}; {RECOVERED}",
     mutants=("offsets_not_loaded_after_restart", "offsets_not_written_at_a_stop"),
 )
@@ -480,9 +485,11 @@ def no_silent_wait(history: History) -> Witnesses:
 @clause(
     "P-OFF-5",
     "After a broker's start, no consumer group's offset is beyond the end of its queue, so no group skips a message that is stored later. "
-    "The broker lowers an offset only to the end of the queue, or to 0 if the queue got its first message after the offset was saved. "
-    "Exception: a consumer group's offset may be beyond the end of its queue if exactly this offset was committed by a slave, or by a "
-    "consumer that kept running while a machine of the queue's broker group failed.",
+    "The broker lowers an offset that is beyond the end of the queue to that end. If the queue got its first message only after the "
+    "offset was saved (for example, because the topic was deleted and created again), the broker sets the offset to 0, whatever its "
+    "value. It lowers no other offset. Exception: a consumer group's offset may be beyond the end of its queue if the master got exactly "
+    "this offset in a commit from a slave (which forwards the commits that consumers made there), or from a consumer that kept running "
+    "while a machine of the queue's broker group failed. P-OFF-4 and P-OFF-7 say where the consumer then continues.",
     source=f"{RECOVERED}; ref:design#D13",
     mutants=("tables_are_durable_before_the_log",),
     faults=("kill", "os-crash", "power"),
@@ -527,14 +534,18 @@ def the_first_unfinished_is_committed(history: History) -> Witnesses:
 
 @clause(
     "P-OFF-7",
-    "After a broker has lost messages, or after a topic was deleted and created again, a consumer continues from the last offset that "
-    "provably belongs to the broker's current log, or from an offset that its application has chosen. The broker moves the consumer back "
-    "exactly that far, neither less nor more. Only a master moves a consumer, never a slave. If the consumer pulls before it has "
-    "identified itself with a heartbeat, and that heartbeat is on its way, the master waits for the heartbeat before it moves the "
-    "consumer. Exception: a consumer that is moved drops the messages that it has pulled but not finished. So the master may move it "
-    "further back, to its first unfinished message. Exception: Apache's broadcasting consumers do not tell the master which messages they "
-    "have finished. So the master may move such a consumer back by 2,100 offsets or more, and to the start of the queue if the consumer "
-    "has a filter.",
+    "After a broker has lost messages, or after a topic was deleted and created again, a consumer continues from an offset that its "
+    "application has chosen, or else from the last offset up to which the broker is sure that the consumer has read the messages of the "
+    "current log. For example, if a consumer has read up to offset 30, and the new master has copied only 20 of these messages, the "
+    "consumer continues at 20. The broker knows this from its own record of the loss or deletion, and from a sample of the messages read "
+    "that trmq's consumers send. The broker moves the consumer back exactly that far, neither less nor more. Only a master moves a "
+    "consumer, never a slave. If the consumer pulls before it has identified itself with a heartbeat, and that heartbeat is on its way, "
+    "the master waits for the heartbeat before it moves the consumer. Exception: when a master tells a consumer to continue at an earlier "
+    "offset, the consumer drops the messages that it has pulled but not finished. So the master may send the consumer back to its first "
+    "unfinished message, even if that lies before the first lost message. Exception: Apache's broadcasting consumers do not tell the "
+    "master which messages they have finished. So when the master moves such a consumer back after a loss of messages, it goes back at "
+    "least 2,100 offsets from the offset of the consumer's pull (or to the start of a shorter queue), to cover the messages that may be "
+    "unfinished. If the consumer has a filter, the master may move it to the start of the queue.",
     source=f"{RECOVERED}; ref:ha-semantics#C8",
     mutants=("a_served_connection_proves_any_offset",),
     upstream="a broker accepts any offset within the queue",
@@ -550,7 +561,8 @@ def moved_as_far_as_needed(history: History) -> Witnesses:
     "When a slave copies its master's consumer offsets, it keeps an offset that a consumer committed at the slave, if the master has a "
     "lower offset or none. The slave also sends that offset to the master. But if the master's offset has changed since the slave's last "
     "copy on the same connection, the master's offset wins, so that the slave does not undo an operator's `trmq group reset` or an "
-    "application's seek. The slave saves the resulting offset to disk.",
+    "application's seek. A new connection has no earlier copy, so at its first copy the higher offset wins. The slave saves the resulting "
+    "offset to disk.",
     source=f"{OFFSETS}; ref:client#4.2",
     mutants=("a_slaves_commit_undoes_a_reset",),
     upstream="a slave overwrites its offsets with the master's",
@@ -565,13 +577,13 @@ def a_copy_keeps_newer_commits(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-1",
-    "Each consumer group that has a running consumer handles every message whose send got SEND_OK and that is still stored, or the message "
-    "becomes a dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due (after its send, or after "
-    "the delay of its retry), or at the last start or stop of a server or a consumer, whichever is later. If a consumer went silent "
+    "Each consumer group that has a running consumer handles every message whose send got SEND_OK and that is still stored, or the "
+    "message becomes a dead letter of that group. The group has 60 s for this. The 60 s begin when the message is due (after its send, or "
+    "after the delay of its retry), or at the last start or stop of a server or a consumer, whichever is later. If a consumer went silent "
     "without closing its connection, the group has 130 s more. Exception: a message may stay unhandled if a consumer returned it for a "
     "retry, and faults destroyed every copy that the broker promised for the message's last retry (P-LOSS-1). Exception: a broadcasting "
-    "consumer gets no retries and makes no dead letters, so it skips a message that it fails to process. Exception: the time limit does "
-    "not apply to a consumer group that is paused or has a rate limit.",
+    "consumer gets no retries and makes no dead letters, so it skips a message that it fails to process. Exception: a consumer group that "
+    "is paused or has a rate limit may take longer than 60 s to handle a message.",
     source=f"{RECOVERED}; ref:ha-semantics#P-ALO-1",
     kind="eventually",
     mutants=("skips_after_rebalance", "gives_up", "other_histories_are_served"),
@@ -610,9 +622,9 @@ def everything_is_handled(history: History) -> Witnesses:
 
 @clause(
     "P-ALO-2",
-    "A consumer group gets every message of a queue, beginning with the first message. No message is skipped when the queue is assigned to "
-    "another consumer of the group. If a broker tells the group to continue at another offset, for example because the group's offset is "
-    "outside the queue (P-OFF-4), the group continues from that offset.",
+    "A consumer group that starts at a queue's first message gets every message of that queue. No message is skipped when the queue is "
+    "assigned to another consumer of the group. If a broker tells the group to continue at another offset, for example because the "
+    "group's offset is outside the queue (P-OFF-4), the group continues from that offset.",
     source=f"{PROCESS_QUEUE}; ref:ha-semantics#P-ALO-2",
     mutants=("skips_after_rebalance", "commits_max_instead_of_min"),
 )
@@ -642,7 +654,8 @@ def none_is_left_out(history: History) -> Witnesses:
     "during a seek, or while it gives up the queue. An orderly consumer also withholds them while a handler is processing a message of "
     "that queue, and as soon as either of its two clocks (the monotonic clock and the wall clock) says that its lock of the queue at the "
     "broker has expired. An orderly consumer's queue counts as paused while a failed message waits for its retry. Exception: the consumer "
-    "also withholds a queue's messages while it waits for one of the application's callbacks for that queue.",
+    "also gives the application no message of a queue while it waits for one of the application's rebalance callbacks (such as "
+    "`on_assigned`) for that queue.",
     source=PROCESS_QUEUE,
     mutants=("a_message_is_put_back_at_the_end",),
     visible="client",
@@ -656,7 +669,8 @@ def the_earliest_comes_next(history: History) -> Witnesses:
     "trmq's consumer stops pulling from a queue exactly while the queue's unfinished messages (pulled, but not yet acknowledged or "
     "returned for a retry) are at one of three limits. Their number has reached its limit, or their bytes have reached their limit, or "
     "their span exceeds its limit. The span is the distance from the first unfinished offset to the offset of the next pull. An orderly "
-    "consumer has no limit for the span. This requires that the consumer is within its memory budget for all queues together.",
+    "consumer has no limit for the span. This requires that the client's memory budget is not used up. The budget is 128 MiB for the "
+    "messages that all consumers of one client have fetched in advance, from all queues together.",
     source=PROCESS_QUEUE,
     mutants=("a_cache_counts_no_bytes",),
     visible="client",
@@ -671,8 +685,8 @@ def pulls_pause_at_the_limits(history: History) -> Witnesses:
     "P-BRD-1",
     "A broadcasting consumer (one that gets all messages itself, instead of sharing them with its group) that has run for 40 s has "
     "received every stored message that is at least 60 s old. Until it restarts, the consumer gets no message twice, not even a message "
-    "that it failed to handle. Exception: a broadcasting consumer gets a message again if the message is stored twice (P-DUP-1), or if a "
-    "seek or a broker moves the consumer back (P-OFF-7).",
+    "that it failed to handle. Exception: a broadcasting consumer gets a message again if the message is stored twice (P-DUP-1), if the "
+    "application seeks back, or if a broker that has lost messages tells the consumer to continue at an earlier offset (P-OFF-7).",
     source=EACH_FOR_ITSELF,
     kind="eventually",
     mutants=("broadcasting_is_shared", "broadcasting_repeats"),

@@ -187,9 +187,9 @@ def not_without_a_cause(history: History) -> Witnesses:
 
 
 class UncleanStops:
-    """Model: the stops at which a broker may not have told all possible successors which delayed messages it has delivered. Soon after a
-    fault in the broker group, every stop counts. Otherwise a master's clean stop counts if a slave was not connected, or had only just
-    connected."""
+    """Model: the stops of a broker after which a delayed message may be delivered twice, because a slave that may become the master does
+    not know that the message was delivered. Within 70 s after a fault in the broker group, every stop can cause such a duplicate. At other
+    times, a master's clean stop can cause it if one of the slaves was not connected, or had been connected for less than 5 s."""
 
     def __init__(self) -> None:
         self.stops: list[NodeStopped] = []
@@ -236,10 +236,11 @@ def extra_copies(request: DelayRequested | SendBackReceived, unclean: UncleanSto
 @clause(
     "P-DUP-4",
     "A consumer group finds at most one stored copy of a message for each attempt to send the message, and one for each time that a "
-    "consumer returns it for a retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group, "
-    "until that broker group has run for 70 s without a fault since the message was due. A clean stop counts as a crash if it comes within "
-    "70 s after a fault in the broker group, or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine "
-    "counts as a fault until its broker group has a master, and enough brokers for SEND_OK.",
+    "consumer returns it for a retry. Exception: a delayed message or a retry may have one more copy for each crash in its broker group "
+    "after the message was stored, also for a crash before the due time. Once that broker group has run for 70 s without a fault after "
+    "the due time, later crashes add no copy. A clean stop counts as a crash if it comes within 70 s after a fault in the broker group, "
+    "or if a master stops whose slaves have not all been connected for 5 s. A destroyed machine counts as a fault until its broker group "
+    "has a master, and enough brokers for SEND_OK.",
     source=f"{CAUSES}; {LOST_ANSWER}",
     mutants=("delayed_comes_twice", "taken_back_twice", "a_stop_leaves_slaves_behind"),
 )
@@ -274,8 +275,8 @@ def copies_are_counted(history: History) -> Witnesses:
     "A consumer that stops cleanly commits its offsets first, so the messages that it has finished are not delivered again. This requires "
     "that the queue was still assigned to the stopping consumer, and that the queue's master was running. This requires also that no "
     "process was paused and no fault of a link, a disk or a clock was active, except in other broker groups and at the consumers of other "
-    "consumer groups. Exception: finished messages may be delivered again once a broker of their queue stops, or once another consumer of "
-    "the group leaves without the commit of a clean stop.",
+    "consumer groups. Exception: finished messages may be delivered again once a broker of their queue stops, or once any other consumer "
+    "of the group leaves without committing its offsets, for example because it crashes.",
     source=f"org.apache.rocketmq.client.impl.consumer.DefaultMQPushConsumerImpl#shutdown; {CAUSES}",
     mutants=("leaves_without_a_commit",),
 )

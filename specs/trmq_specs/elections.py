@@ -7,7 +7,8 @@ elected next has it. A send that waits for replication, as sends do by default, 
 that the message is stored) only for a committed record. Consumers read only committed records.
 
 A broker group is *whole* when no fault is active and all its brokers have caught up with one master. Many clauses apply only if the group
-*survives* its faults. The table shows which faults the group survives between two moments at which it is whole:
+*survives* its faults, which means that the faults are of a kind and number that lose no committed record. The table shows which faults the
+group survives between two moments at which it is whole:
 
 | Fault | Controller mode | Raft mode |
 | --- | --- | --- |
@@ -33,7 +34,8 @@ may last longer than the retention time. The affected broker then copies the mas
 - A broker need not have a message, and a consumer need not get it, after retention has deleted that message.
 - In controller mode, a broker group may have no master while every member of its SyncStateSet (the master and the slaves that are in sync
   with it) is down, or after all members have lost their disks. Under Apache's controller, a new master is the only member of the set until
-  a slave has caught up. That is so even if the new master never begins to serve.
+  a slave has caught up. So if that new master fails first, even before it has begun to serve, the group has no master until that broker is
+  back.
 - While a master runs with a full disk, its broker group may fail to elect a new master.
 - After a majority of the voters has lost its disks, the broker group may have no master until an operator confirms the possible loss of
   messages with `trmq ha switch --force` (P-SITE-5).
@@ -258,7 +260,9 @@ class LogDamaged(FeatureEvent):
 
 @dataclass
 class Survival:
-    """Model: the faults that a broker group survives. The group must keep each record sent or read after the time `promised_from`."""
+    """Model: the faults that a broker group survives without losing a committed record. After worse faults, the tests allow the loss of
+    earlier records. They then expect the group to keep only the records that were sent or read after all faults had ended and all brokers
+    had caught up."""
 
     group: GroupFormed
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
@@ -386,10 +390,11 @@ def one_master_per_epoch(history: History) -> Witnesses:
 @clause(
     "P-EL-2",
     "An elected master saves its epoch (the number of its election, with the log offset at which its records begin) durably before it "
-    "begins to serve. In the logs at the end of a test run, each acknowledged record lies in an epoch of the master that acknowledged it. "
-    "This covers the records that the broker group must keep (P-EL-4). Exception: a record may lie in another master's epoch if the master "
-    "that acknowledged it recognised the send as a retry, for example with its duplicate window (a list of recent message ids), and "
-    "answered with the position of the first copy.",
+    "begins to serve. In every broker's log, each acknowledged record lies in the part that the acknowledging master wrote: between the "
+    "start of one of that master's epochs and the start of the next epoch. The tests verify this at the end of each run. This covers the "
+    "records that the broker group must keep (P-EL-4). Exception: a master may acknowledge a record that an earlier master wrote. That "
+    "happens if it recognises the send as a retry, for example with its duplicate window (a list of recent message ids). It then stores "
+    "no second copy, and answers with the position of the first copy.",
     source="ref:ha-semantics#P-EP-1",
     upstream="an epoch that starts where the last one starts is dropped (ref:ha#H15)",
     modes=ELECTED,
@@ -463,8 +468,8 @@ def acknowledged_is_kept(history: History) -> Witnesses:
 @clause(
     "P-EL-5",
     "If a consumer has read a record from a master or a slave, the record is still in the queue at the end of the test run, with the same "
-    "queue offset and log offset. This requires that the broker group survives the faults after the read (the page `elections` lists the "
-    "faults that a group survives).",
+    "queue offset and log offset. This requires that the broker group survives the faults that happen after the consumer has read the "
+    "record (the page `elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-5, #P-RAFT-7, #P-SSS-3",
     upstream="not with the defaults of the controller mode (ref:ha#H18), and DLedger commits old records by count (ref:ha#H30)",
     modes=ELECTED,
@@ -488,9 +493,10 @@ def read_is_kept(history: History) -> Witnesses:
 @clause(
     "P-EL-6",
     "In Raft mode, a majority of the voters has a record when the producer gets a success code (such as SEND_OK) for that record. Under "
-    "SYNC_FLUSH, the copies of these voters are durable. Exception: a broker that has lost data (by a lost disk, or a power cut under "
-    "ASYNC_FLUSH), or has a damaged log, counts as having an acknowledged record until all faults have ended and all brokers have caught "
-    "up. This requires that the broker group survives its faults (the page `elections` lists the faults that a group survives).",
+    "SYNC_FLUSH, the copies of these voters are durable. Exception: the majority that has an acknowledged record may include a broker "
+    "that has since lost its copy (by a lost disk, a power cut under ASYNC_FLUSH, or a damaged log). So the record may have one copy "
+    "fewer until all faults have ended and all brokers have caught up. This requires that the broker group survives its faults (the page "
+    "`elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4",
     upstream="DLedger answers before any fsync (ref:ha#H28)",
     modes=VOTE,
@@ -603,8 +609,8 @@ def the_deposed_acknowledge_nothing(history: History) -> Witnesses:
     "P-EL-10",
     f"Within {HEALS_S:g} s after the last fault has ended, all brokers of the broker group have caught up with one master, and a producer "
     "gets a success code (such as SEND_OK) for a send. When the sends stop, the logs of all brokers become equal, and every broker serves "
-    "all messages of its queue. Exception: a broker group may wait for an operator if a majority of its voters, or all members of its "
-    "SyncStateSet, have lost their disks.",
+    "the same messages in each queue. Exception: a broker group may wait for an operator if a majority of its voters, or all members of "
+    "its SyncStateSet, have lost their disks.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -648,11 +654,12 @@ def the_consumers_get_everything(history: History) -> Witnesses:
 @clause(
     "P-EL-12",
     "If a master has confirmed a change of a topic, a consumer group or a consumer offset, the newest master of that broker group never "
-    "shows an older value. This requires that the broker group survives the faults after the change (the page `elections` lists the faults "
-    "that a group survives). Exception: a change that no master has confirmed may still take effect at any time. Exception: if no master "
-    "has confirmed a consumer's commit of an offset, a slave may lower that offset to the end of its queue or, after a change of master, "
-    "to the offset from which the logs of the old and the new master may differ. Exception: the promise does not apply while one of "
-    "Apache's brokers is the master.",
+    "shows an older value. This requires that the broker group survives the faults after the change (the page `elections` lists the "
+    "faults that a group survives). Exception: a change of a topic, a consumer group or a consumer offset that no master has confirmed "
+    "may still take effect at any time. Exception: if no master has confirmed a consumer's commit of an offset, a slave may lower that "
+    "offset. If the offset is beyond the slave's copy of the queue, the slave may lower it to the end of that copy. After a change of "
+    "master, the slave may also lower it to the queue offset of the first message that may differ between the old and the new master. "
+    "Exception: the promise does not apply while one of Apache's brokers is the master.",
     source="ref:ha#3",
     upstream="slaves copy topics, consumer groups and offsets every few seconds, so a new master may lack the last changes",
     modes=ELECTED,
@@ -711,8 +718,9 @@ def only_uncommitted_tails_are_truncated(history: History) -> Witnesses:
     f"In a broker group of three or more brokers, a send gets SEND_OK within {HEALS_S:g} s although one broker stays dead, paused or cut "
     "off. The group must have been whole before: no fault was active, and all brokers had caught up. A send also gets SEND_OK within that "
     "time in three other cases: at the new master after a leadership transfer, while all slaves are slow, and in Raft mode while the "
-    "master's replication port is blocked. If a single slave is slow, it delays no send after that time. Exception: in controller mode, a "
-    "send need not get SEND_OK if inSyncReplicas or minInSyncReplicas is a number above the number of brokers that still work.",
+    f"master's replication port is blocked. If a single slave becomes slow, sends stop waiting for it within {HEALS_S:g} s. Exception: in "
+    "controller mode, a send need not get SEND_OK if inSyncReplicas or minInSyncReplicas is a number above the number of brokers that "
+    "still work.",
     source="ref:ha-semantics#P-CTL-5, #P-SSS-5, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -730,9 +738,9 @@ def one_lasting_fault_stops_no_sends(history: History) -> Witnesses:
     "A broker group of three or more brokers keeps its master while one slave is dead, paused or cut off. In controller mode, no other "
     "broker leaves the SyncStateSet (the master and the slaves that are in sync with it) during that fault. Without any fault, each send "
     "gets SEND_OK. All this applies if no broker is configured as the preferred master, and the group was whole before: no fault was "
-    "active, and all brokers had caught up. Exception: the master may transfer leadership to a slave for another reason: an operator has "
-    "run `trmq ha transfer`, the master is unhealthy (P-HEAL-9), leader balancing (masterSpreadNumber) moves the role, or the slave has "
-    "older records that the master lacks.",
+    "active, and all brokers had caught up. Exception: the master may transfer leadership to a slave for a reason that is not the fault "
+    "of a slave: an operator has run `trmq ha transfer`, the master is unhealthy (P-HEAL-9), leader balancing (masterSpreadNumber) moves "
+    "the role, or the slave's log starts earlier and has old messages that the master has never copied.",
     source="ref:ha-semantics#P-SSS-5, #P-RAFT-9",
     modes=ELECTED,
     mutants=("a_master_ignores_its_majority",),
@@ -744,10 +752,10 @@ def a_sound_master_stays(history: History) -> Witnesses:
 
 @clause(
     "P-EL-16",
-    "In controller mode, at least inSyncReplicas brokers have a record when the producer gets its SEND_OK. Exception: a broker that has "
-    "lost data (by a lost disk, or a power cut under ASYNC_FLUSH) counts as having an acknowledged record until all faults have ended and "
-    "all brokers have caught up. This requires that the broker group survives its faults (the page `elections` lists the faults that a "
-    "group survives).",
+    "In controller mode, at least inSyncReplicas brokers have a record when the producer gets its SEND_OK. Exception: the inSyncReplicas "
+    "brokers that have an acknowledged record may include a broker that has since lost its copy (by a lost disk, or a power cut under "
+    "ASYNC_FLUSH). So the record may have one copy fewer until all faults have ended and all brokers have caught up. This requires that "
+    "the broker group survives its faults (the page `elections` lists the faults that a group survives).",
     source="ref:ha#4.6",
     upstream="not with the defaults of the controller mode (ref:ha#H18)",
     modes=CONTROLLER,
@@ -764,9 +772,10 @@ def enough_brokers_have_it(history: History) -> Witnesses:
     "P-EL-17",
     "In Raft mode, a master commits its log only up to a record that is of its own epoch (a record that it has written since its "
     "election), and that a majority of the voters has. The master commits only while it knows of no later term (no later election). Under "
-    "SYNC_FLUSH, the copies of that majority are durable. Exception: a broker that has lost data (by a lost disk, or a power cut under "
-    "ASYNC_FLUSH) counts as having a committed record until all faults have ended and all brokers have caught up. This requires that the "
-    "broker group survives its faults (the page `elections` lists the faults that a group survives).",
+    "SYNC_FLUSH, the copies of that majority are durable. Exception: the majority with which a master commits a record may include a "
+    "broker that has since lost its copy (by a lost disk, or a power cut under ASYNC_FLUSH). So the committed record may have one copy "
+    "fewer until all faults have ended and all brokers have caught up. This requires that the broker group survives its faults (the page "
+    "`elections` lists the faults that a group survives).",
     source="ref:ha-semantics#P-RAFT-4, #P-RAFT-5",
     upstream="DLedger commits old records by count (ref:ha#H30)",
     modes=VOTE,
@@ -846,11 +855,13 @@ def epochs_describe_the_log(history: History) -> Witnesses:
     "P-EL-20",
     "In a broker group with elections, a slave truncates its log exactly at the offset where the log diverges from its master's log. The "
     "slave finds that offset by comparing the epochs of the two logs (an epoch is the part of a log that one elected master wrote). The "
-    "slave compares the records instead only if its log has no epoch at all. Exception: a slave whose diverged log has no epoch does not "
-    "truncate that log, but waits for an operator to run `trmq store resync --master-too`. Exception: a slave deletes its whole log and "
-    "copies its master's log again if the two logs diverge before the slave's oldest record, or if a forced switch (`trmq ha switch "
-    "--force`) has undone the deletion or the purge of a topic. Exception: a slave does not truncate its log while its disk has no room to "
-    "save the removed records in a file.",
+    "slave compares the records instead only if its log has no epoch at all. Exception: a log that was written before the broker took "
+    "part in elections has no epoch. If a slave has such a log, and it diverges from the master's log, the slave does not truncate it, "
+    "but waits for an operator to run `trmq store resync --master-too` on the slave's data directory. (The option permits this for a data "
+    "directory that was last used by a master. It does not touch the current master.) Exception: a slave deletes its whole log and copies "
+    "its master's log again if the two logs diverge before the slave's oldest record, or if a forced switch (`trmq ha switch --force`) "
+    "has undone the deletion or the purge of a topic. Exception: a slave does not truncate its log while its disk has no room to save the "
+    "removed records in a file.",
     source="ref:ha#4.4",
     upstream="two masters can write under one epoch number (ref:ha#H15)",
     modes=ELECTED,
@@ -867,8 +878,9 @@ def epochs_find_the_divergence(history: History) -> Witnesses:
     "In a broker group with elections, a slave lets its consumers read each piece of the log that it has copied as soon as it learns that "
     "its master has committed that whole piece, and no sooner. A piece is the group of records that the slave appends to its log at once. "
     "The slave acknowledges each piece to the master until it learns of a later election. After that, it acknowledges nothing to that "
-    "master. Exception: if a slave has more than 10,000 uncommitted pieces of the log, its consumers may get the oldest of these pieces "
-    "later than their commit.",
+    "master. Exception: a slave remembers the ends of at most 10,000 uncommitted pieces (groups of records that it has appended to its "
+    "log at once). If it has more, its consumers may be unable to read the oldest pieces as soon as the master has committed them, and "
+    "must wait until the master has also committed a later piece.",
     source="ref:ha#4.2",
     upstream="not compared",
     modes=ELECTED,
@@ -888,11 +900,13 @@ def slaves_follow_the_commit(history: History) -> Witnesses:
     "P-EL-22",
     "An elected master refuses a send because of its role or its replicas in only three cases. First, it has been replaced as the master, "
     "or is transferring leadership. Second, it has too few replicas: in controller mode, the SyncStateSet (the master and the slaves that "
-    "are in sync with it) has fewer than minInSyncReplicas members, or, in Raft mode, no majority of the voters is connected to the master "
-    "after its first commit. Third, a member of its SyncStateSet is disconnected or lags, and the master has not reached the controller "
-    "for one heartbeat timeout (controllerHeartBeatTimeoutMills). In each of these cases, the master refuses every send that would wait "
-    "for replicas. The refusal reports too few replicas if and only if the second case applies and the first case does not. Exception: a "
-    "master that is transferring leadership may forward a send to the new master, instead of returning the refusal to the producer.",
+    "are in sync with it) has fewer than minInSyncReplicas members, or, in Raft mode, no majority of the voters is connected to the "
+    "master. In Raft mode, this case applies only once a majority has confirmed a first record of this master. Before that, the master "
+    "stores a send and lets it wait. Third, a member of its SyncStateSet is disconnected or lags, and the master has not reached the "
+    "controller for one heartbeat timeout (controllerHeartBeatTimeoutMills). In each of these cases, the master refuses every send that "
+    "would wait for replicas. The refusal reports too few replicas if and only if the second case applies and the first case does not. "
+    "Exception: a master that is transferring leadership may forward a send to the new master, instead of returning the refusal to the "
+    "producer.",
     source="ref:ha#4.6, #H20",
     upstream="a master that is cut off goes on acknowledging (ref:ha#H20)",
     modes=ELECTED,
@@ -923,13 +937,16 @@ def leaves_after_s(member: MemberWatched) -> float:
 @clause(
     "P-EL-23",
     "In controller mode, a slave leaves the SyncStateSet (the master and the slaves that are in sync with it) at once if it disconnects, "
-    "loses committed records, or is a learner (a slave for which no send may wait). A slave with a slow disk also leaves at once, if the "
-    "other members are enough: at least two including the master, and at least inSyncReplicas. A slave that stops making progress leaves "
-    "after haMaxTimeSlaveNotCatchup (1.5 s by default). A new master waits for that same time for a live member to connect, and four times "
-    "as long if the other members are not enough. All other members stay in the set. Exception: a slave with a slow disk stays in the "
-    "SyncStateSet if fewer than minInSyncReplicas members would remain. Exception: no slave leaves the SyncStateSet while the master "
-    "cannot reach the controller, which must confirm each change of the set. Exception: if the controller refuses the removal of a slave "
-    "from the SyncStateSet, the master removes all slaves from the set, and the healthy slaves then join again.",
+    "loses committed records, or is a learner (a slave with asyncLearner=true, for which no send waits). A slave with a slow disk also "
+    "leaves at once, if the other members are enough: at least two including the master, and at least inSyncReplicas. A slave that stops "
+    "making progress leaves after haMaxTimeSlaveNotCatchup (1.5 s by default). After an election, a member that is running but has not "
+    "connected to the new master leaves after that same time, or after four times as long if the other members are not enough. Until it "
+    "connects or leaves, sends wait for it. A member to which none of these cases applies stays in the set. Exception: a slave with a "
+    "slow disk stays in the SyncStateSet if fewer than minInSyncReplicas members would remain. Exception: no slave leaves the "
+    "SyncStateSet while the master cannot reach the controller, which must confirm each change of the set. Exception: if the controller "
+    "refuses the removal of a slave from the SyncStateSet, the master next proposes a set that contains only itself. (The controller "
+    "refuses any proposed set that contains a broker whose heartbeats it lacks.) The master is then the only member until the healthy "
+    "slaves have joined again.",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",
@@ -945,11 +962,12 @@ def members_leave_in_time(history: History) -> Witnesses:
 @clause(
     "P-EL-24",
     f"In controller mode, a slave that is at most {NEAR_S:g} s behind its master joins the SyncStateSet (the master and the slaves that "
-    f"are in sync with it) within {JOINS_S:g} s. This is also true under load, and while the controller refuses to add another slave. A "
-    f"learner (a slave for which no send may wait) stays outside the set. A slave that stays at least twice as far behind as {NEAR_S:g} s "
-    "also stays outside, because each send would wait for it. Exception: a slave stays outside the SyncStateSet while the master cannot "
-    "reach the controller, or while the controller refuses to add this slave, for example because it gets no heartbeats from the slave. "
-    "Exception: a slave with a slow disk stays outside the SyncStateSet while the set has enough other members (P-EL-23).",
+    f"are in sync with it) within {JOINS_S:g} s. This is also true under load, and while the controller refuses to add one particular "
+    "other slave of the group. A learner (a slave with asyncLearner=true, for which no send waits) stays outside the set. A slave that "
+    f"stays at least twice as far behind as {NEAR_S:g} s also stays outside, because each send would wait for it. Exception: a slave stays "
+    "outside the SyncStateSet while the master cannot reach the controller, or while the controller refuses to add this slave, for "
+    "example because it gets no heartbeats from the slave. Exception: a slave with a slow disk stays outside the SyncStateSet while the "
+    "set has enough other members (P-EL-23).",
     source="ref:ha#4.5",
     kind="eventually",
     upstream="not compared",

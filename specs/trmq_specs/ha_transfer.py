@@ -6,13 +6,14 @@ asynchronous (ref:articles#replication). A slave has its master's cluster name a
 A slave connects to the master's replication port (the HA port), and *reports* the end offset of its commit log as 8-byte numbers. The
 master sends *pieces* of its log, each with an offset and a size, and heartbeats of size 0. Both sides check their input. If a master gets
 an impossible report, or a slave gets bytes that do not continue its log, it ignores this input and closes the connection with an error
-message. A slave whose log is longer than its master's log is not a copy, so the master neither serves nor counts that slave. If a former
-master returns as a slave, it moves its *diverged tail* from its log to a file. The diverged tail consists of the records at the end of its
-log that the new master does not have.
+message. A slave whose log is longer than its master's log is not a copy, so the master sends that slave nothing, and does not count it
+towards the copies that a send needs. If a former master returns as a slave, it moves its *diverged tail* from its log to a file. The
+diverged tail consists of the records at the end of its log that the new master does not have.
 
 The clauses of this page are also based on the classes `DefaultHAConnection` and `DefaultHAClient` in the source code of Apache RocketMQ
-5.4.0. Apache RocketMQ is known to violate some clauses of this page: see its GitHub issues apache/rocketmq #3015 and #1155 (a report beyond
-the log is accepted) and #10666 (a truncated tail stays valid on disk), and ref:ha#H1, #H2, #H5, #H6.
+5.4.0. Apache RocketMQ is known to violate some clauses of this page: see its GitHub issues apache/rocketmq #3015 and #1155 (the master
+believes a slave that reports a log longer than the master's own) and #10666 (records that a truncation has removed stay valid on disk).
+Further known defects of Apache RocketMQ are described in ref:ha#H1, #H2, #H5, #H6.
 
 **Not promised**:
 
@@ -104,7 +105,8 @@ class TailCompared(FeatureEvent):
 
 
 class Wire:
-    """Model: what each replication connection may carry next. A slave's reports grow, and the master's pieces have no gaps."""
+    """Model: what each replication connection may carry next. The end offset that a slave reports for its commit log never decreases. Each
+    piece of the log that the master sends begins where the previous piece ended."""
 
     def __init__(self) -> None:
         self.first: dict[int, int] = {}  # session → its first valid report
@@ -429,11 +431,12 @@ def what_is_cut_is_kept_and_gone(history: History) -> Witnesses:
 @clause(
     "P-HA-10",
     "When a slave starts, its master begins to replicate to it within 5 s, however many unidentified peers are connected to the master's "
-    "replication port. A peer is unidentified if it has shown no token, which a trmq slave gets from its master before it connects to that "
-    f"port. The check of this clause judges a slave's start only if at least {CROWD} connections to replication ports are open. Exception: "
-    "the promise does not apply if the slave stops or is paused before the master has served it. Exception: an Apache slave has no "
-    "token, so the master refuses it while 64 other peers that need no token are connected. With authentication, only the addresses in "
-    "haTrustedAddresses need none.",
+    "replication port. A peer is unidentified if it has shown no token, which a trmq slave gets from its master before it connects to "
+    f"that port. The promise also holds with few connections, but the tests measure the 5 s only if at least {CROWD} connections to "
+    "replication ports are open. Exception: the promise does not apply if the slave stops or is paused before the master has served it. "
+    "Exception: an Apache slave has no token (the secret with which a trmq slave identifies itself on the replication port). The master "
+    "admits at most 64 connections without a token to that port, and refuses an Apache slave while all 64 are in use. With "
+    "authentication, the master admits connections without a token only from the addresses in haTrustedAddresses.",
     source="ref:design#D14",
     kind="eventually",
     mutants=("strangers_take_all_places",),
@@ -464,9 +467,9 @@ def slaves_find_a_place(history: History) -> Witnesses:
 
 @clause(
     "P-HA-11",
-    "When a former master truncates its log to follow the new master, it removes no record that the new master has. Such a record may have "
-    "been acknowledged, and would lose one of its copies. Exception: if a former master's log is damaged, it may also remove records that "
-    "the new master has, and then copies these records again.",
+    "When a former master truncates its log to follow the new master, it removes no record that the new master has. The reason is that a "
+    "record in both logs may have been acknowledged, so removing it would destroy a copy that SEND_OK has promised. Exception: if a "
+    "former master's log is damaged, it may also remove records that the new master has, and then copies these records again.",
     source="ref:ha#4.4",
     mutants=("whole_segment_truncated",),
     upstream="compares logs only under a controller",
@@ -479,13 +482,14 @@ def shared_records_stay(history: History) -> Witnesses:
 
 @clause(
     "P-HA-12",
-    "If the end of a former master's log (its tail) differs from the new master's log, the former master truncates its log right after the "
-    "last record that both logs have. Any other slave does that only if its tail contains nothing but progress records, which are a "
+    "If the end of a former master's log (its tail) differs from the new master's log, the former master truncates its log right after "
+    "the last record that both logs have. Any other slave does that only if its tail contains nothing but progress records, which are a "
     "broker's own notes and not messages. If that slave's tail contains a message or a damaged record, the slave keeps the tail and waits "
-    "until an operator discards its log with `trmq store resync`, or makes this slave the master. Damage earlier in the log can make the "
-    "tail seem longer than it is. Exception: if a former master's log has no record in common with the new master's log, the former master "
-    "waits for an operator, or replaces its whole log in the case that P-HEAL-7 describes. Exception: a broker does not truncate its log "
-    "while its disk has no room to save the removed records in a file.",
+    "until an operator discards its log with `trmq store resync`, or makes this slave the master. If an earlier part of its log is "
+    "damaged, a broker may take records that both logs have for a part of its tail. It then removes these records too, or waits for an "
+    "operator, by the same rules. Exception: if a former master's log has no record in common with the new master's log, the former "
+    "master waits for an operator, or replaces its whole log in the case that P-HEAL-7 describes. Exception: a broker does not truncate "
+    "its log while its disk has no room to save the removed records in a file.",
     source="ref:ha#4.4",
     mutants=("a_damaged_tail_is_expendable", "damage_hides_the_last_records"),
     upstream="compares logs only under a controller",
@@ -500,9 +504,9 @@ def only_spare_tails_go(history: History) -> Witnesses:
 
 @clause(
     "P-HA-13",
-    "If a slave's log ends before its master's log begins, and may be the only copy of its records, the slave deletes that log exactly "
-    "when all its records have expired (fileReservedTime). The slave then copies the master's log. If one of the records is damaged, the "
-    "slave may keep the log for longer, until an operator discards the log with `trmq store resync`.",
+    "If a slave's log ends before its master's log begins, and may contain the only copy of some records, the slave deletes its own log "
+    "exactly when all records in the slave's log have expired (fileReservedTime). The slave then copies the master's log. If one of the "
+    "records is damaged, the slave may keep the log for longer, until an operator discards the log with `trmq store resync`.",
     source="ref:ha#H1",
     mutants=("the_first_record_dates_a_log", "damage_hides_the_last_records"),
     upstream="not compared",

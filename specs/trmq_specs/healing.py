@@ -17,9 +17,9 @@ descriptor, or has a slow disk.
 - A message may be delivered twice. If a broker is not sure that a consumer's offset belongs to its current log, it moves the consumer back
   to an earlier offset.
 - A consumer may never get a message that the master's retention has deleted.
-- If a consumer sends no trail, and returns more than fileReservedTime after the broker group has lost records, the broker may fail to move
-  that consumer back to an earlier offset. The consumer then skips the new messages that have the offsets of the lost messages. (A *trail*
-  is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the broker, and Apache's clients do not.)
+- If a consumer sends no trail, and connects again more than fileReservedTime after the broker group has lost records, the broker may fail
+  to move that consumer back to an earlier offset. The consumer then skips the new messages that have the offsets of the lost messages. (A
+  *trail* is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the broker, and Apache's clients do not.)
 - A master that cannot know that records were lost may fail to move a broadcasting consumer back to an earlier offset, if that consumer
   sends no trail (a sample of the messages that it has read). An example is a master that has no slave, and whose disk was erased.
 """
@@ -182,8 +182,9 @@ def a_move_skips_nothing(history: History) -> Witnesses:
 @clause(
     "P-HEAL-2",
     "A consumer group eventually gets each acknowledged message that a broker still has. This is also true if a power cut has destroyed "
-    "other messages, and the broker has given their offsets to new messages. Exception: a consumer of Apache's clients may skip new "
-    "messages that have the offsets of lost messages, if it returns more than fileReservedTime after the loss.",
+    "other messages, and the broker has given their offsets to new messages. Exception: after a broker has lost messages, for example in "
+    "a power cut, it gives their offsets to new messages. A consumer of Apache's clients may skip these new messages if it was stopped or "
+    "disconnected, and connects again more than fileReservedTime (the retention time) after the loss.",
     source="ref:articles#consuming",
     upstream="a consumer that has read the lost messages skips the new messages that get the same offsets",
     kind="eventually",
@@ -265,7 +266,8 @@ def timers_outlive_their_file(history: History) -> Witnesses:
 @clause(
     "P-HEAL-6",
     "If a master deletes messages that have not expired, its status (`trmq ha status`) shows which part of the commit log it has deleted. "
-    "The status describes the latest deletion of unexpired or unread messages, and the master forgets that deletion when it restarts.",
+    "The status also shows a deletion of expired messages that a consumer group had not read. It describes only the latest deletion of "
+    "either kind, and the master forgets that deletion when it restarts.",
     source="ref:store#8",
     upstream="only the broker's log output names the deleted files",
     modes=EVERYWHERE,
@@ -288,9 +290,10 @@ def deletions_are_reported(history: History) -> Witnesses:
     "P-HEAL-7",
     f"A slave that starts again after an absence, and has only a short log to copy, has the same log as its master within {HEALS_S:g} s, "
     "without an operator. This includes a broker of a group with elections that was away for longer than the retention time. It also "
-    "includes a former master that restarted with an empty data directory, and then accepted fewer messages than its successor has. "
-    "Exception: a slave waits for an operator to run `trmq store resync` if its log may have the only copy of some messages, in the cases "
-    "that P-HA-12, P-HA-13 and P-EL-20 describe.",
+    "includes a broker that restarted as the master with an empty data directory, accepted some messages, and was then made a slave, if "
+    "its log has fewer messages than the new master's log. That broker replaces its whole log, with these messages, by a copy of the new "
+    "master's log. Exception: a slave waits for an operator to run `trmq store resync` if its log may have the only copy of some "
+    "messages, in the cases that P-HA-12, P-HA-13 and P-EL-20 describe.",
     source="ref:ha#3",
     upstream="an operator must empty the replica's data directory",
     kind="eventually",
@@ -375,11 +378,12 @@ def a_fault_of_all_moves_nothing(history: History) -> Witnesses:
 @clause(
     "P-HEAL-11",
     "If each broker becomes unhealthy (for example, its disk becomes slow) as soon as it is the master, the broker group changes its "
-    f"master less and less often. The pause between two changes begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or "
-    "more. The time from the start of one master to the start of the next may be up to 2 s shorter than the pause, because the pause "
-    "begins with the decision to change the master. If the reason is a disk that hangs, the pause does not grow. Exception: a master does "
-    "not wait for the end of the pause between two changes of the master if it is unhealthy for a reason that caused none of the earlier "
-    "changes.",
+    "master less and less often. The group keeps a minimum interval between two changes, during which the master goes on serving. This "
+    f"interval begins at about {FIRST_PAUSE_S:g} s, and doubles until it is 2 minutes or more. It is counted from the decision to change "
+    "the master, and the new master takes over up to 2 s after that decision. So a master's time in its role may be up to 2 s shorter "
+    "than the interval. If the disk hangs (it does not answer at all, instead of slowly), the interval does not grow, so the master may "
+    f"change every {FIRST_PAUSE_S:g} s while that lasts. Exception: a master transfers leadership without waiting for the minimum interval "
+    "between two changes of the master, if it is unhealthy for a reason that caused none of the earlier changes.",
     source="ref:ha#5.4",
     upstream="the master does not change",
     modes=ELECTED,

@@ -7,7 +7,8 @@ again, unless the consumer or an operator causes that.
 
 A *planned change* is a clean restart of a broker or of the proxy, or a leadership transfer from the master to a slave. It lasts until all
 brokers of the broker group have caught up with the master, and the name servers list the group again. A planned change is not a fault, and
-a clean restart of a client is not a fault either. The clauses of this page check a test run only up to its first fault.
+a clean restart of a client is not a fault either. The promises of this page apply only until the first fault, so the tests check them only
+up to that moment. After a fault, the promises of the other pages apply.
 
 A consumer's *position* is the offset of its next message. The application may choose this position, and an operator may reset it with `trmq
 group reset`.
@@ -232,12 +233,13 @@ def possible_commits(history: History, commits: list[CommitSent], at: float) -> 
 @clause(
     "P-DAY-1",
     "Without a fault, a broker never moves a consumer to another offset of a queue. No answer to a pull tells the consumer to continue "
-    "elsewhere, no message is skipped, and the master returns the consumer group's last committed offset. A consumer's commit of an offset "
-    "may take 1 s to arrive at the master. A commit may be lost if it goes to a slave, or if it is sent during a planned change (a clean "
-    "restart of a server, or a leadership transfer). Exception: a broker may move a consumer to an offset to which an operator has reset "
-    "the consumer group (`trmq group reset`) within the last 35 s. These 35 s begin again after each planned change (a clean restart of a "
-    "server, or a leadership transfer) that starts within them. Exception: a broker moves a consumer past messages that retention or an "
-    "operator has deleted.",
+    "elsewhere, no message is skipped, and the master returns the consumer group's last committed offset. A consumer's commit of an "
+    "offset may take 1 s to arrive at the master. A commit may be lost if it goes to a slave, or if it is sent during a planned change (a "
+    "clean restart of a server, or a leadership transfer). Exception: a broker may move a consumer to an offset to which an operator has "
+    "reset the consumer group (`trmq group reset`) within the last 35 s. If a planned change (a clean restart of a server, or a "
+    "leadership transfer) starts during the 35 s after the reset, the broker may do so until 35 s after that change has ended. Each "
+    "further change that starts by then extends the time in the same way. Exception: a broker moves a consumer past messages that "
+    "retention or an operator has deleted.",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),
@@ -261,11 +263,12 @@ def never_moved(history: History) -> Witnesses:
     "Without a fault, a consumer is never kept waiting for stored messages. If a message has been stored for 1 s, a pull at its offset "
     "gets messages within 1 s. That limit does not apply to a pull during a planned change (a clean restart of a server, or a leadership "
     "transfer). Nor does it apply if the consumer has sent its subscription neither in the pull nor earlier on that connection. The "
-    "application gets each message within 1 s, or within 35 s after a planned change. Exception: a consumer may be kept waiting for up to "
-    "35 s after an operator has reset its consumer group's offset with `trmq group reset`. A planned change (a clean restart of a server, "
-    "or a leadership transfer) can prolong that time (P-DAY-1). Exception: a consumer may be kept waiting during a rebalance between "
-    "running consumers, or if an operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group "
-    "pause`).",
+    "application gets each message within 1 s after the message was stored, or after the consumer started, chose its offset or got the "
+    "previous message, whichever is latest. If a planned change intervenes, the limit is 35 s after the end of that change. Exception: a "
+    "consumer may be kept waiting for up to 35 s after an operator has reset its consumer group's offset with `trmq group reset`. A "
+    "planned change (a clean restart of a server, or a leadership transfer) can prolong that time (P-DAY-1). Exception: a consumer may be "
+    "kept waiting during a rebalance between running consumers, or if an operator has limited the rate of its consumer group (`trmq group "
+    "limit`) or paused the group (`trmq group pause`).",
     source=SOURCE,
     kind="eventually",
     modes=EVERYWHERE,
@@ -301,9 +304,9 @@ def never_held(history: History) -> Witnesses:
     "Without a fault, a consumer gets no message twice, not even after its own clean restart. Exception: a consumer may get a message "
     "again if the application has chosen to read from the message's offset or an earlier offset. Exception: a consumer may get a message "
     "again if an operator has reset the consumer group (`trmq group reset`) to the message's offset or an earlier offset. Exception: a "
-    "consumer may get a message again if it starts after its last commit may have been lost, because that commit went to a slave or was "
-    "sent during a clean restart of a server or a leadership transfer (P-DAY-1). Exception: a consumer may get a message again after it "
-    "has failed to process the message, after a rebalance between running consumers, or if it consumes by pop.",
+    "consumer may get a message again after it restarts, if its last commit before the restart was lost. A commit may be lost if it went "
+    "to a slave or was sent during a clean restart of a server or a leadership transfer (P-DAY-1). Exception: a consumer may get a "
+    "message again after it has failed to process the message, after a rebalance between running consumers, or if it consumes by pop.",
     source=SOURCE,
     modes=EVERYWHERE,
     mutants=("a_new_store_counts_as_a_loss", "a_clean_restart_counts_as_a_loss"),

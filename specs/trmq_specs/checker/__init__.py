@@ -18,36 +18,40 @@ in short. The clause in the last column has the exact statement, with its except
 | H9 | Only one master answers sends for a broker group. | P-HIS-9 |
 | H10 | The commit logs of a master and its slaves are equal. | P-HA-1 |
 
-Whether a message may be lost depends on the flush and replication mode, and on the faults (ref:articles#reliability). So the history
-checker's rules H1, H2, H5 and H7 use the rules of the page `loss`: they compare the copies that each SEND_OK promised with the faults that
-really happened. A test cannot override that result. Like SEND_OK, the answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and
-SLAVE_NOT_AVAILABLE count as success codes, but they do not promise that the message survives. If the answer to a send is lost, the
-producer's retry can store a second copy (ref:articles#sending). H4 allows only this kind of duplicate. The other rules require
-at-least-once delivery, in order within a queue (ref:ha-semantics#P-LOG-3, #P-LOG-4, #P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
+Whether a message may be lost depends on the flush and replication mode, and on the faults (ref:articles#reliability). The history checker
+(the test tool that checks the events of a test run) therefore computes which messages may be lost, as the page `loss` describes: a message
+may be lost only if the faults of the run may have destroyed every copy that its SEND_OK promised. The checker's rules about lost, moved and
+reordered messages (H1, H2, H5 and H7) excuse only these messages. A test cannot declare any further loss as allowed. Like SEND_OK, the
+answers FLUSH_DISK_TIMEOUT, FLUSH_SLAVE_TIMEOUT and SLAVE_NOT_AVAILABLE count as success codes, but they do not promise that the message
+survives. If the answer to a send is lost, the producer's retry can store a second copy (ref:articles#sending). The checker's rule H4 allows
+only this kind of duplicate. The other rules require at-least-once delivery, in order within a queue (ref:ha-semantics#P-LOG-3, #P-LOG-4,
+#P-ORD-1, #P-ORD-3, #P-ALO-1, #P-ALO-2, #P-SEND-1).
 
 In the history checker's rules, "in order" means in the order of the queue offsets, with one exception. A concurrent (not orderly) consumer
 that fails to process a message sends it back to the broker for a later retry. If no broker accepts this *send-back*, the consumer itself
-retries only that message after 5 s (P-RTY-2). No source says that the later messages of the queue are then delivered again too, or that
-they wait for this retry.
+retries only that message after 5 s (P-RTY-2). The checker allows this one message to arrive out of order: the later messages of the queue
+need not wait for this retry, and need not be delivered again after it.
 
-If the history checker finds a message id that was never sent, it reports a *phantom* message, not a duplicate. The checker compares orders
-position by position, so it also finds duplicates that arrive in the wrong order. The checker uses the brokers' events if the history
-contains them (`SendAnswered`, `LogSnapshot`, `FinalRead`). Otherwise it uses the client's events (`SendAttempted`, `AnswerReceived`,
-`SendFinished`, `MessageDelivered`, `QueueRead`) and the faults that the testing client itself caused (`BrokerStarted`, `NodeStopped`,
-`NodePaused`).
+If the history checker finds a message id that was never sent, it reports a *phantom* message, not a duplicate. The checker compares the
+order of the deliveries with the order of the messages in the queue, delivery by delivery. So it also notices if messages that are delivered
+a second time arrive out of the queue's order. The checker uses the brokers' events if the history contains them (`SendAnswered`,
+`LogSnapshot`, `FinalRead`). Otherwise it uses the client's events (`SendAttempted`, `AnswerReceived`, `SendFinished`, `MessageDelivered`,
+`QueueRead`) and the faults that the testing client itself caused (`BrokerStarted`, `NodeStopped`, `NodePaused`).
 
 **Not promised**:
 
 - trmq promises no order between the messages of different queues.
 - A message whose send did not get SEND_OK may or may not be stored.
 - If there is a fault or a rebalance, a consumer group may receive a message more than once.
-- The history checker's rules promise nothing about consumers that use a message filter.
+- The history checker (the test tool that checks the clauses of this page) does not check consumers that use a message filter, so these
+  clauses promise nothing about them. The page `filters` has the promises for SQL92 filters.
 - A consumer group need not get the messages before the offset at which it starts as a new group. A seek or `trmq group reset` can make a
   consumer group skip messages, or receive them again.
-- The history checker's rules promise nothing about a message that retention, compaction or an operator has deleted. After a topic was
-  deleted and created again, new messages may get the queue offsets of the deleted messages.
-- After all promised copies of a message were lost, a new message may get the lost message's queue offset. A consumer group that had
-  received the lost message may never receive the new one.
+- The clauses of this page promise nothing about a message that retention, compaction or an operator has deleted. After a topic was deleted
+  and created again, new messages may get the queue offsets of the deleted messages.
+- SEND_OK promises copies of a message on one or more brokers, depending on the replication mode (P-LOSS-1). After all these copies were
+  lost, a new message may get the lost message's queue offset. A consumer group that had received the lost message may never receive the new
+  one.
 - A message whose record was corrupted on disk may never be delivered.
 """
 
@@ -85,12 +89,12 @@ def rule(name: str) -> Check:
 clause(
     "P-HIS-2",
     "A message is in the queue and at the offset that its SEND_OK reported, and no answer to another message reported the same position. "
-    "The check of this clause judges that no other message is at the reported position. P-LOSS-1 checks that the message still exists. "
-    "Exception: the answer to another message may report the same position if faults after the first message's SEND_OK may have destroyed "
-    "the master's copy of the first message, or if another broker has become the master. Exception: another message may be at a message's "
-    "position at the end of the run if faults may have destroyed every copy that the message's SEND_OK promised (P-LOSS-1). Exception: a "
-    "delayed, scheduled or transactional message first waits in an internal topic of the broker. Its SEND_OK does not report the offset "
-    "that it later gets in its own topic.",
+    "The tests of this clause verify only that no other message is at that position (queue and queue offset). The tests of P-LOSS-1 "
+    "verify that the message still exists. Exception: the answers to two messages, A and later B, may report the same queue and queue "
+    "offset if faults after A's SEND_OK may have destroyed the master's copy of A, or if another broker has become the master. Exception: "
+    "the queue offset that message A's SEND_OK reported may later contain another message, if faults may have destroyed every copy of A "
+    "that this SEND_OK promised (P-LOSS-1). Exception: a delayed, scheduled or transactional message first waits in an internal topic of "
+    "the broker. Its SEND_OK does not report the offset that it later gets in its own topic.",
     source="ref:ha-semantics#P-SEND-1, #P-LOG-7",
     mutants=("answers_name_another_place",),
 )(rule("H2"))

@@ -142,8 +142,8 @@ class Inspected(FeatureEvent):
 
 
 class Rights:
-    """Model: whether each user has the permission (this is unknown while the user is being changed), and the sends that were in progress
-    while their user's permission was known."""
+    """Model: whether each user may send to the test's topic and consume from it. While an operator is changing a user, the model treats
+    this as unknown. It also lists the sends during which their user was not being changed, because the tests check only these."""
 
     def __init__(self) -> None:
         self.known: dict[str, bool] = {}  # user → its confirmed right; absent during a change
@@ -189,12 +189,13 @@ def ended_with(history: History, allowed: bool) -> Iterator[SendEnded]:
 
 @clause(
     "P-ACC-1",
-    "No consumer receives a message whose send request was unsigned, was signed with a wrong password, was altered after it was signed, or "
-    "was a copy (replay) of a request from trmq's client. With the setting signatureNonceRequired, this also holds for a copy of a request "
-    "from any other client, because the broker then refuses each signature without a nonce (a value that makes a request valid only once). "
-    "Exception: the signature of Apache's remoting clients covers a request's body and the values of its fields, but not the request's "
-    "code, the names of its fields, or the borders between them. Without signatureNonceRequired, a broker may accept a request in which "
-    "these parts were altered. Exception: a gRPC client signs only the time, so its signature does not protect the content of a request.",
+    "No consumer receives a message whose send request was unsigned, was signed with a wrong password, was altered after it was signed, "
+    "or was a copy (replay) of a request from trmq's client. With the setting signatureNonceRequired, this also holds for a copy of a "
+    "request from any other client, because the broker then refuses each signature without a nonce (a value that makes a request valid "
+    "only once). Exception: the signature of Apache's remoting clients covers a request's body and the values of its fields, but not the "
+    "request's code, the names of its fields, or the borders between them. So a broker may accept a request in which these parts were "
+    "altered, unless it has the setting signatureNonceRequired, with which it refuses all signatures of Apache's clients. Exception: a "
+    "gRPC client signs only the time, so its signature does not protect the content of a request.",
     source=SIGNATURES,
     mutants=("body_is_not_signed", "stamp_is_ignored"),
     upstream="accepts a copied request",
@@ -210,8 +211,8 @@ def no_forgery(history: History) -> Witnesses:
     "P-ACC-2",
     "After an operator has revoked a user's permission to send (for example with `trmq user revoke`) and the master has confirmed that "
     "change, this master and every later master of the broker group refuse the user's sends. No consumer receives the messages of these "
-    "sends. This holds until the next change of that user begins. A change is confirmed when the master has answered it with success and "
-    "without a warning.",
+    "sends. Both promises last until an operator begins the next change of that user. From then on, the permissions that result from that "
+    "change decide. A change is confirmed when the master has answered it with success and without a warning.",
     source=POLICIES,
     mutants=("changed_user_stays_cached", "users_are_not_written"),
     upstream="each broker has its own list of users, so a new master may have different users",
@@ -228,10 +229,10 @@ def revoked_stays_revoked(history: History) -> Witnesses:
     "After an operator has granted a user the permission to send or to consume (for example with `trmq user allow`) and the master has "
     "confirmed that change, neither this master nor a later master of the broker group refuses the user's sends or pulls with "
     "NO_PERMISSION. The brokers also serve every other request that the user's policy entries allow, whatever other users do and whatever "
-    "permissions other users lose. This holds until the next change of that user begins. A change is confirmed when the master has "
-    "answered it with success and without a warning. Exception: a broker may refuse a request for a reason that does not concern the "
-    "user, also with NO_PERMISSION. For example, an operator may have made the topic or the broker read-only, or may have disabled "
-    "consumption for the consumer group.",
+    "permissions other users lose. Both promises last until an operator begins the next change of that user. From then on, the "
+    "permissions that result from that change decide. A change is confirmed when the master has answered it with success and without a "
+    "warning. Exception: a broker may refuse a request for a reason that does not concern the user, also with NO_PERMISSION. For example, "
+    "an operator may have made the topic or the broker read-only, or may have disabled consumption for the consumer group.",
     source=POLICIES,
     mutants=("users_are_not_replicated",),
     upstream="each broker has its own list of users, so a new master may have different users",
@@ -263,9 +264,9 @@ def passwords_stay_secret(history: History) -> Witnesses:
     "P-ACC-5",
     "After an operator has revoked a user's permission to consume (for example with `trmq user revoke`) and the master has confirmed that "
     "change, the user receives no message that is sent later. This also holds for a pull that was already waiting at the broker (a long "
-    "poll). It holds until the next change of that user begins. A change is confirmed when the master has answered it with success and "
-    "without a warning. Exception: a slave or a former master that is cut off from the rest of its broker group may still use the user's "
-    "old permissions.",
+    "poll). The promise lasts until an operator begins the next change of that user. From then on, the permissions that result from that "
+    "change decide. A change is confirmed when the master has answered it with success and without a warning. Exception: a slave or a "
+    "former master that is cut off from the rest of its broker group may still use the user's old permissions.",
     source=POLICIES,
     mutants=("held_pull_outlives_its_right",),
     upstream="does not check the permission again for a pull that is already waiting",
@@ -298,7 +299,8 @@ def routes_stay_protected(history: History) -> Witnesses:
     "Only a user of the type Super may make another user a Super user, or pull from a broker's internal topics. Any other user may change "
     "a user, a policy, a topic or a consumer group, or pull from a topic, only if an entry in that user's policies allows it. In "
     "request-reply messaging, no user receives the replies for a client id that a broker has reserved for another user. A broker reserves "
-    "a client id for the user who has signed that client's heartbeat.",
+    "a client id for the first user who signs a heartbeat with that id. The reservation lasts while the client is connected, and for five "
+    "minutes after its last heartbeat.",
     source=POLICIES,
     mutants=("each_user_is_a_super_user",),
     upstream="not compared",
@@ -312,10 +314,11 @@ def no_right_without_an_entry(history: History) -> Witnesses:
 @clause(
     "P-ACC-8",
     "After its first 21 wrong passwords, a connection that waits for the server's refusal of each password can try at most ten passwords "
-    "per second. A client may also guess without waiting, with a new connection for each guess. After more than 101 new connections from "
-    "one address have failed to authenticate at the same time, a quick answer no longer shows that a password is right: the answer to the "
-    "right password is delayed too. Exception: a gRPC endpoint checks up to 16 client ids of one connection at the same time, so a gRPC "
-    "connection can try 16 times as many passwords.",
+    "per second. A client may also guess without waiting, with a new connection for each guess. The server delays its refusals, so such a "
+    "client could take a quick answer as the sign of a right password. But after more than 101 new connections from one address have "
+    "failed to authenticate in one burst, the server also delays its answer to a new connection from that address that has the right "
+    "password. Exception: a gRPC endpoint checks up to 16 client ids of one connection at the same time, so a gRPC connection can try 16 "
+    "times as many passwords.",
     source=SIGNATURES,
     mutants=("a_guess_is_refused_at_once",),
     upstream="refuses each wrong password without a delay",

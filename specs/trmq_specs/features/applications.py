@@ -120,9 +120,9 @@ def outcomes(history: History, outcome: str) -> Counter[tuple[str, int]]:
 @clause(
     "P-APP-1",
     "Each consumer group processes each message whose send got SEND_OK (a handler of the group reports success for it), or the message "
-    "becomes a dead letter of that group. If the broker delivers a message for at most one retry, the message is processed or is a dead "
-    "letter within 300 s after the faults have ended. Exception: the promise does not apply to a message that a fault has removed from the "
-    "commit log of every broker. Exception: a consumer group need not get a message that its filter excludes, or that retention, "
+    "becomes a dead letter of that group. If the consumer group's settings allow at most one retry, each message is processed or is a "
+    "dead letter within 300 s after the faults have ended. Exception: the promise does not apply to a message that a fault has removed "
+    "from the commit log of every broker. Exception: a consumer group need not get a message that its filter excludes, or that retention, "
     "compaction or an operator has deleted. Exception: a consumer group need not get the messages before the offset at which it starts as "
     "a new group, or to which a seek or `trmq group reset` has moved it. Exception: a broadcasting consumer gets no retries and makes no "
     "dead letters, so it skips a message that it fails to process.",
@@ -143,10 +143,11 @@ def handled_or_dead(history: History) -> Witnesses:
 @clause(
     "P-APP-2",
     "A message becomes a dead letter only after the consumer group's handlers have failed to process it on the first delivery and on each "
-    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times. Exception: a message becomes a dead letter "
-    "at once if a handler asks for that (in trmq's client, with `nack(delay_level=-1)`), or if trmq's consumer cannot decode the message. "
-    "Exception: a message becomes a dead letter at once if a consumer sends a copy of it to the group's retry topic while an orderly "
-    "consumer of the group has locked a queue at that broker.",
+    "allowed retry. For example, with 2 allowed retries, the handlers must have failed 3 times. Exception: a message becomes a dead "
+    "letter at once if a handler asks for that (in trmq's client, with `nack(delay_level=-1)`), or if trmq's consumer cannot decode the "
+    "message. Exception: a consumer that has failed to process a message may itself send a copy of it to the group's retry topic. The "
+    "broker makes that copy a dead letter at once if any orderly consumer of the group, be it the sender or another one, has locked a "
+    "queue at that broker.",
     source="ref:client#6",
     mutants=("the_last_retry_is_left_out",),
     modes=FEATURE_MODES,

@@ -1,12 +1,14 @@
 """# Delayed delivery
 
-A fault from which the broker can recover loses no message (ref:articles#reliability). That includes a delayed message that is not yet due.
-A producer chooses the delay by its *level*. The setting `messageDelayLevel` lists the delays of the levels. Its default is that of Apache
-RocketMQ 5.4.0: "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
+An article about Apache RocketMQ says that a fault from which the broker can recover, such as a crash of its process, loses no message
+(ref:articles#reliability). trmq protects a delayed message that is not yet due as it protects any other message (P-DLY-3). A producer
+chooses the delay by its *level*. The setting `messageDelayLevel` lists the delays of the levels. Its default is that of Apache RocketMQ
+5.4.0: "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h".
 
 The broker first stores a delayed message outside its topic, and copies the message to its topic when it is due. The broker records how far
 it has got with these deliveries. After a crash, it may deliver the last messages again, but it skips none. In a broker group with several
-brokers, setting the wall clock of one machine changes no delay.
+brokers, setting the wall clock of one machine, even the master's, makes no waiting message arrive earlier or later. If the group has only
+one broker, setting its wall clock may make a message arrive early (P-DLY-1).
 
 The clauses of this page are also based on the class `ScheduleMessageService` in Apache RocketMQ's source code, and on the description of
 Apache RocketMQ in ref:ha-semantics#P-DLY-1 to #P-DLY-3, and in ref:client#8.
@@ -155,10 +157,10 @@ def never_early(history: History) -> Witnesses:
 @clause(
     "P-DLY-2",
     "A delayed message reaches the consumers within 2 s after it is due. After a disturbance, these 2 s begin no earlier than 45 s after "
-    "the disturbance has ended. The disturbances are: a pause of a node, a lasting fault (of a link, a disk or a clock), the start or stop "
-    "of a node, and a change of the consumers or of their assigned queues. A disturbance in another broker group counts only if it "
-    "overlaps with a disturbance of the message's own broker group or with the 45 s after that, or if it ends when the test ends all "
-    "faults of the whole cluster at once.",
+    "the disturbance has ended. The disturbances are: a pause of a node, a lasting fault (of a link, a disk or a clock), the start or "
+    "stop of a node, and a change of the consumers or of their assigned queues. A disturbance in another broker group counts only if it "
+    "overlaps with a disturbance of the message's own broker group or with the 45 s after that. In a test, such a disturbance also counts "
+    "if the test ends it together with all other faults of the cluster. A real cluster has no such step.",
     source=SCHEDULE,
     kind="eventually",
     mutants=("delay_too_late",),

@@ -11,7 +11,8 @@ description of Apache RocketMQ in ref:features#4.
 **Not promised**:
 
 - trmq promises nothing for a consumer group whose consumers use different filters.
-- After a consumer group has changed its filter, the broker may not apply the new filter to a message that already waits for a retry.
+- After a consumer group has changed its filter, it might still receive a message that the new filter rejects, if that message was already
+  waiting for a retry.
 """
 
 from __future__ import annotations

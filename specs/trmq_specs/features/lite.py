@@ -14,8 +14,9 @@ the description of Apache RocketMQ in ref:features#lite.
   is replaced.
 - A consumer's ack may be lost if the broker has not confirmed it, or if it came before the ack of an earlier message of the same lite topic
   (a small, ordered stream of messages inside a parent topic).
-- trmq promises nothing about a lite topic (a small, ordered stream of messages inside a parent topic) that has expired, or in which a
-  subscription has moved the consumer group to another position.
+- trmq promises nothing about a lite topic (a small, ordered stream of messages inside a parent topic) that has expired. Nor does it promise
+  anything about a lite topic to which a consumer has subscribed with a start position, such as the beginning or the end. That moves the
+  consumer group to this position, so the group may skip messages or get them again.
 """
 
 from __future__ import annotations
@@ -112,9 +113,10 @@ def steps(history: History) -> Iterator[tuple[Event, Lines]]:
 @clause(
     "P-LITE-1",
     "If a consumer group subscribes to a lite topic (a small, ordered stream of messages inside a parent topic), the group processes each "
-    "message of that lite topic whose send was answered with SEND_OK, within 20 s after the faults have ended. Exception: a consumer group "
-    "need not get a message that retention has deleted. Exception: a consumer group need not get a message of which faults have destroyed "
-    "every copy that SEND_OK promised (P-LOSS-1).",
+    "message of that lite topic whose send was answered with SEND_OK. If there were faults (such as a broker's crash or a network cut), "
+    "the group has processed the messages sent so far within 20 s after the last fault has ended. Exception: a consumer group need not "
+    "get a message that retention has deleted. Exception: a consumer group need not get a message of which faults have destroyed every "
+    "copy that SEND_OK promised (P-LOSS-1).",
     source=LITE,
     kind="eventually",
     mutants=("a_client_lists_its_lite_topics_only_once",),
@@ -130,9 +132,9 @@ def no_message_of_a_lite_topic_stays_unseen(history: History) -> Witnesses:
 @clause(
     "P-LITE-2",
     "A consumer group receives a message of a lite topic (a small, ordered stream of messages inside a parent topic) only after it has "
-    "processed all earlier messages of that lite topic. The check of this clause knows only the earlier messages whose send was answered "
-    "with SEND_OK. Exception: a consumer that asks for several messages in one request may receive several consecutive messages of a lite "
-    "topic together, in their order.",
+    "processed all earlier messages of that lite topic. The tests verify this only for the earlier messages whose send was answered with "
+    "SEND_OK, because they cannot know whether any other message was stored. Exception: a consumer that asks for several messages in one "
+    "request may receive several consecutive messages of a lite topic together, in their order.",
     source=LITE,
     mutants=("a_lite_pop_passes_a_message_without_an_ack",),
     modes=FEATURE_MODES,

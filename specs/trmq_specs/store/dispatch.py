@@ -63,9 +63,10 @@ class Rebuilt:
     "P-CQ-1",
     "Entry i of a consume queue (the index of one queue) points to the record in the commit log that has the same topic and queue, and "
     "the queue offset i. The size and the tags in the entry agree with that record. Exception: in the broker's internal topics for "
-    "delayed and scheduled messages, an entry contains the time of delivery instead of the tags. Exception: in a batch topic, one record "
-    "can contain a whole batch of messages. That record has one entry for each of its messages. These entries contain a mark instead of "
-    "the tags.",
+    "delayed and scheduled messages, an entry of a consume queue contains the time of delivery instead of the tags. Exception: in a batch "
+    "topic, one record can contain a whole batch of messages. The consume queue then has one entry for each message of that record. "
+    "Instead of the tags, these entries contain a fixed value that means 'part of a batch'. A tag filter still works, because the broker "
+    "unpacks the batch for it.",
     source=QUEUE,
     mutants=("wrong_tags",),
 )
@@ -79,9 +80,10 @@ def entries_are_true(history: History) -> Witnesses:
 @clause(
     "P-CQ-2",
     "A consume queue (the index of one queue) has exactly one entry for each record of that queue in the commit log. Exception: in a "
-    "batch topic, one record can contain a whole batch of messages. That record has one entry for each of its messages. Exception: a "
-    "record gets its entry only when consumers may read it. For that, the broker may have to wait for a flush (P-FLUSH-2) or for a slave "
-    "(P-ACK-11). Exception: a record that is marked as a prepared or rolled-back transaction has no entry.",
+    "batch topic, one record can contain a whole batch of messages. The consume queue then has one entry for each message of that record. "
+    "Exception: a record gets its entry in the consume queue only when consumers may read it. For that, the broker may have to wait for a "
+    "flush (P-FLUSH-2) or for a slave (P-ACK-11). Exception: a record that is marked as a prepared or rolled-back transaction has no "
+    "entry in a consume queue, so consumers do not get it.",
     source=QUEUE,
     mutants=("dispatch_twice",),
 )
@@ -115,10 +117,10 @@ def dispatch_is_idempotent(history: History) -> Witnesses:
 
 @clause(
     "P-CQ-4",
-    "At most 1 s after the broker has stored its last message, each consume queue (the index of one queue) has an entry for each message "
-    "of that queue. After the broker has refused a message for a queue, or has stopped, this holds again once the broker stores the next "
-    "message in that queue. Exception: a record gets its entry only when consumers may read it. For that, the broker may have to wait for "
-    "a flush (P-FLUSH-2) or for a slave (P-ACK-11).",
+    "When the broker has stored no new message for 1 s, each consume queue (the index of one queue) has an entry for each message of that "
+    "queue. After the broker has refused a message for a queue, or has stopped, this holds again once the broker stores the next message "
+    "in that queue. Exception: a record gets its entry in the consume queue only when consumers may read it. For that, the broker may "
+    "have to wait for a flush (P-FLUSH-2) or for a slave (P-ACK-11).",
     source="org.apache.rocketmq.store.DefaultMessageStore",
     kind="eventually",
     mutants=("dispatch_stops",),

@@ -144,13 +144,13 @@ def mark_only_grows(history: History) -> Witnesses:
 @clause(
     "P-FLUSH-4",
     "Every request to store a message gets exactly one answer within the flush timeout (syncFlushTimeout) plus 0.1 s, unless the broker "
-    "crashes first. If the fsync stalls under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT. The check of this clause judges the number and "
-    "the time of the answers. P-FLUSH-1 checks that the answer under SYNC_FLUSH is not SEND_OK before the fsync has ended. Exception: a "
-    "send with the property WAIT=false does not wait for the fsync, and so never gets FLUSH_DISK_TIMEOUT (P-ACK-3 has the details). "
-    "Exception: if the master also waits for slaves, the time limit of P-ACK-4 applies, and the answer may report the missing copies "
-    "instead. Exception: the answer may come later while the operating system blocks the broker's write to the disk, or while the broker's "
-    "process is paused. Exception: the answer to a send may come later while the master transfers leadership to a slave, or if the message "
-    "has many or long message keys and the master's key index lags behind.",
+    "crashes first. If the fsync stalls under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT. The tests of this clause verify that each "
+    "request gets one answer, in time. The tests of P-FLUSH-1 verify that the answer under SYNC_FLUSH is not SEND_OK before the fsync has "
+    "ended. Exception: a send with the property WAIT=false does not wait for the fsync, and so never gets FLUSH_DISK_TIMEOUT (P-ACK-3 has "
+    "the details). Exception: if the master also waits for slaves, the time limit of P-ACK-4 applies, and the answer may report the "
+    "missing copies instead. Exception: the answer may come later while the operating system blocks the broker's write to the disk, or "
+    "while the broker's process is paused. Exception: the answer to a send may come later while the master transfers leadership to a "
+    "slave, or if the message has many or long message keys and the master's key index lags behind.",
     source="org.apache.rocketmq.store.FlushDiskWatcher",
     kind="eventually",
     mutants=("flush_timeout_forgotten", "late_answer_twice"),

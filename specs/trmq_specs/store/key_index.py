@@ -136,10 +136,11 @@ def only_what_was_asked_for(history: History) -> Witnesses:
 
 @clause(
     "P-IDX-2",
-    "A query by any key of a message finds that message, if the broker has acknowledged the message and retention has not deleted it. This "
-    "also holds after any kind of stop and a restart. If a result already has the maximum number of messages (P-IDX-1), older messages may "
-    "be missing from it. Exception: older messages may also be missing from a result that has reached about 16 MiB. Exception: a query "
-    "need not find a message that consumers cannot read yet, or a message that the broker stored under messageIndexEnable=false.",
+    "A query by any key of a message finds that message, if the broker has acknowledged the message and retention has not deleted it. "
+    "This also holds after any kind of stop and a restart. If a result already has the maximum number of messages (P-IDX-1), older "
+    "messages may be missing from it. Exception: a query by key returns the newest matching messages first, and stops when its result has "
+    "reached about 16 MiB. The remaining, older matches are then missing. Exception: a query need not find a message that consumers "
+    "cannot read yet, or a message that the broker stored under messageIndexEnable=false.",
     source=ARTICLE,
     faults=STOPS,
     mutants=("index_is_not_rebuilt", "one_file_is_asked", "last_key_is_left_out"),
