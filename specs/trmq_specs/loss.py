@@ -14,14 +14,17 @@ cache. For other messages, the table lists the copies. Each copy is either in th
 | any master | the master's copy: in the page cache, or durable under SYNC_FLUSH |
 | a SYNC_MASTER that needs k copies | also the copies of k-1 slaves, each according to that slave's own flush mode |
 
-Faults destroy copies of a message. A message that got SEND_OK is readable while one promised copy remains on a broker that still exists.
-Otherwise the message may be lost. Under ASYNC_FLUSH, the checks of this page count a copy as durable after its broker has run for 10.5 s.
-With the default settings, a broker flushes every 0.5 s.
+Faults destroy copies of a message. A message that got SEND_OK is readable while one of the copies that this SEND_OK promised (the master's,
+and those of the slaves for which a SYNC_MASTER waited) remains on a broker that still exists. Otherwise the message may be lost. Under
+ASYNC_FLUSH, the checks of this page count a copy as durable once its broker has run for 10.5 s, without a stop or a pause, after the
+SEND_OK. The promises use this longer time, although a broker flushes every 0.5 s by default.
 
 A slave's copy of a message exists from the moment at which the slave has written the record and reported that to the master. The master's
-SEND_OK follows a little later. So a fault between these two moments already destroys a promised copy, whichever machine fails first
-(ref:ha-semantics#B3). A slave's fault does not count as the loss of a promised copy in three cases: the fault came before the slave's
-write, the slave wrote the record again afterwards, or the promised number of other slaves still have the record.
+SEND_OK follows a little later. So if the slave loses the record between these two moments, as in a power cut, that counts as the loss of a
+copy that the SEND_OK promises. It does not matter whether the master's machine fails before or after the slave's (ref:ha-semantics#B3). A
+message may be lost only when all promised copies are lost. A slave's fault before the SEND_OK does not count towards that in three cases:
+the fault came before the slave's write, the slave wrote the record again afterwards, or the promised number of other slaves still have the
+record.
 
 The function `may_lose` in the source code of this specification says, for each fault of the master, which messages may be lost. It applies
 the stricter rules of this page to the cases that are listed for Apache RocketMQ in ref:ha-semantics#B.
@@ -31,8 +34,8 @@ the stricter rules of this page to the cases that are listed for Apache RocketMQ
 - trmq promises nothing about a message whose send was not answered with SEND_OK.
 - A message may be lost if overlapping faults destroy all the copies that its SEND_OK promised.
 - A message may be lost if the operator makes a slave that lacks the message the master, as with `trmq ha promote`.
-- A message may be lost if a master has lost the end of its log with that message, and continues with a second slave that also lacks this
-  part of the log.
+- A message may be lost if a master has lost the end of its log with that message, and then accepts new messages together with a slave that
+  also lacks this part of the log. That is so even if another slave had copied the message.
 - A message may be unreadable while the only broker that has it is down.
 """
 
@@ -285,7 +288,7 @@ def promise(debt: Owed, faults: Iterable[tuple[Fault, str]]) -> bool:
 
 @dataclass
 class Masters:
-    """Model: the brokers that have started, and the copies of a message that a master's answer promises."""
+    """Model: the brokers that have started, and which copies of a message a master promises when it answers a send with SEND_OK."""
 
     serving: dict[str, BrokerStarted] = field(default_factory=dict)  # node → its latest start, even if it has stopped since
     unwaited: set[tuple[str, str]] = field(default_factory=set)  # (message, node) of each send with WAIT=false

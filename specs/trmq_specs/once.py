@@ -14,14 +14,14 @@ this duplicate (ref:articles#practice). P-DUP-2 shows the duplicate. Three remed
 If a broker group elects its master, trmq's producer needs no duplicate window (a list of recent message ids) at the brokers to avoid a
 duplicate in a failover. The producer marks each send that it repeats, and the next master looks for the first copy in its log.
 
-The reasons for trmq's design of the three remedies against duplicates are in ref:design#D6. Apache RocketMQ 5.4.0 has none of the three
-remedies.
+The reasons for trmq's design of the three remedies against duplicates (the broker's window of recent message ids, the consumer's window of
+such ids, and the producer's option `retry_in_group`) are in ref:design#D6. Apache RocketMQ 5.4.0 has none of the three remedies.
 
 **Not promised**:
 
 - A broker may fail to recognise a retry if the broker has no duplicate window (a list of recent message ids), or if the first copy has left
-  that window. A message id leaves the window after `duplicateWindowKeys` later messages, or after `duplicateWindowMs`. A send that trmq's
-  producer has marked as a repeat is recognised without a window.
+  that window. A message id leaves the window after `duplicateWindowKeys` later messages, or after `duplicateWindowMs`. If a broker group
+  elects its master, trmq's producer marks each send that it repeats there, and the broker recognises such a send without a window.
 - In a broker group without elections, a failover may cut a batch, so that only its first part is stored. Once the batch's queue has later
   messages, the broker may never store the rest of the batch.
 - A broker may fail to recognise the retry of a send after it has received another message with the same topic and message id (UNIQ_KEY).
@@ -284,16 +284,18 @@ def finds_the_new_master(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-6",
-    "If a broker group elects its master, each send of trmq's producer to a chosen queue is stored at most once, even if no broker has a "
-    "duplicate window (a list of recent message ids). If the send returns a result to the application and raises no error, the message has "
-    "a record of its own at the offset in the answer. The queue has the messages in the order in which the application called send. If a "
-    "send fails, the message is not stored, unless the error says that it may be stored. A send that fails does so within its timeout plus "
-    "0.1 s. That timeout does not include the time for which the option retry_in_group repeats the send. Nor does it include three waits "
-    "in the client: for room among the limited number of sends in flight, for a route, and for the answer whether a broker supports a "
-    "requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page `elections` lists the faults "
-    "that a group survives). This requires also that the first copy of a repeated send lies in the part of the log that the master "
-    "searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each other if they wait in the "
-    "client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight to their broker.",
+    "In Raft mode and controller mode, each send of trmq's producer to a chosen queue is stored at most once, even if no broker has a "
+    "duplicate window (a list of recent message ids). If the send returns a result to the application and raises no error, the message "
+    "has a record of its own at the offset in the answer. The queue has the messages in the order in which the application called send. "
+    "If a send fails, the message is not stored, unless the error says that it may be stored. A send that fails does so within its "
+    "timeout plus 0.1 s. The producer's option retry_in_group (off by default) gives the seconds for which a send with an unknown "
+    "outcome is repeated at the same broker group; these seconds come on top of that timeout. The timeout also does not include three "
+    "waits in the client: for room among the limited number of sends in flight, for a route, and for the answer whether a broker "
+    "supports a requested delay. This requires trmq's brokers, and that the broker group survives its faults (the page `elections` lists "
+    "the faults that a group survives). This requires also that the first copy of a repeated send lies in the part of the log that the "
+    "master searches, which covers the last clientSendTimeoutMs plus 1 s. Exception: concurrent sends can overtake each other if they "
+    "wait in the client: for a route, for the compression of a large body, or because 1,024 sends or 4 MiB are in flight to their "
+    "broker.",
     source=SOURCE,
     mutants=("the_producer_marks_no_repeat", "the_producer_repeats_backwards"),
     upstream="a retry can store a second copy",
@@ -322,11 +324,12 @@ def a_repeat_is_stored_once(history: History) -> Witnesses:
 
 @clause(
     "P-ONCE-7",
-    "With its default settings, no send of trmq's producer fails if a broker group of three voters loses its master, or if the producer's "
-    "connection to that master is reset. The broker group must have been whole before: no fault was active, and all brokers had caught up. "
-    "If a topic has only this broker group, a send to any of the topic's queues during that fault is stored exactly once. The same is true "
-    "for a transaction that is being committed. This requires that the broker group has answered a heartbeat of the producer's client "
-    "before, and that the election of the next master ends within the send's timeout.",
+    "With its default settings, no send of trmq's producer fails if a broker group of three voters loses its master, or if the "
+    "producer's connection to that master is reset. The broker group must have been whole before: no fault was active, and all brokers "
+    "had caught up. If a topic has only this broker group, a send to any of the topic's queues during that fault is stored exactly once. "
+    "A transaction that is being committed in such a topic during that fault also succeeds, and its message is stored exactly once. This "
+    "requires that the broker group has answered a heartbeat of the producer's client before the fault, and that the election of the "
+    "next master ends within the send's timeout.",
     source=SOURCE,
     kind="eventually",
     mutants=("the_producer_repeats_nothing",),

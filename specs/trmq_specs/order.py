@@ -220,11 +220,12 @@ def offsets_ascend(history: History) -> Witnesses:
 @clause(
     "P-ORD-2",
     "In an orderly consumer group, no consumer begins a message while an earlier message of the same queue is unfinished, and only one "
-    "consumer at a time handles a message of that queue. A message is finished when a consumer has processed it, or has given it up and a "
-    "broker has accepted it back. A consumer gets the sole right to a queue with a lock, which the master grants. Exception: a second "
+    "consumer at a time handles a message of that queue. A message is finished when a consumer has processed it, or has given it up and "
+    "a broker has accepted it back. A consumer gets the sole right to a queue with a lock, which the master grants. Exception: a second "
     "consumer may begin to handle a message of the same queue once the first consumer has not renewed its lock of the queue for 30 s, or "
-    "within 30 s after the start of a master whose log lacks that lock. A new master's log counts as lacking a lock if the master that "
-    "granted the lock had already been replaced, or sent nothing to its slaves after the grant.",
+    "at any time in the first 30 s of a new or restarted master whose log lacks that lock. A new master's log counts as lacking a lock "
+    "if the former master granted the lock at a time when it had already been replaced, or if it sent nothing to its slaves after the "
+    "grant.",
     source=IN_ORDER,
     upstream="broken: each new master has forgotten all locks",
     mutants=("a_failing_message_is_overtaken", "hands_out_the_next_at_once", "a_manual_master_forgets_its_locks"),
@@ -331,8 +332,8 @@ def one_lease_across_masters(history: History) -> Witnesses:
     "In a broker group without elections, an orderly consumer's lock of a queue outlasts the master that granted it, once the slave has "
     "copied the log after the grant. No later master grants that lock to another consumer of the same consumer group while the holder's "
     "lease is valid. The lease is the time for which the holder relies on its lock. It ends when the holder releases the lock, or 30 s "
-    "after the lock was granted or last renewed. This requires that the slave was connected while the master granted the lock, that the "
-    "master could write its log, and that each later master has the part of the log with the grant.",
+    "after the lock was granted or last renewed. This requires that the slave that copies the grant was connected to the master at the "
+    "time of the grant, that the master could write its log, and that each later master has the part of the log with the grant.",
     source=f"{LOCKS}; ref:client#6",
     upstream="broken: each new master has forgotten all locks",
     modes=PAIRS,
@@ -357,11 +358,12 @@ def a_copied_lease_outlives_its_master(history: History) -> Witnesses:
 @clause(
     "P-LCK-6",
     "A master refuses a queue's lock to an orderly consumer only while another consumer of the same consumer group holds that lock. A "
-    "consumer holds a lock if it has got or renewed the lock in the last 60 s, and has not released it. Exception: for 60 s after its "
-    "start, a master may also refuse a lock that an earlier master granted to another consumer, until that consumer releases it. This "
-    "requires a master that can write its log, has all earlier releases of locks in that log, and has fewer than 200,000 locks. A master "
-    "grants no lock beyond the limit of 200,000 locks. A lock counts as one more lock for each 256 characters in the names of its consumer "
-    "group, client, topic and broker group.",
+    "consumer holds a lock if it has got or renewed the lock in the last 60 s, and has not released it. Exception: a new or restarted "
+    "master may refuse a lock that an earlier master granted to another consumer. This ends when that consumer releases the lock, or 60 "
+    "s after the master's start, whichever comes first. This requires a master that can write its log, and has fewer than 200,000 locks. "
+    "Its log must also have the record of each earlier unlock by a consumer; a new master may lack the last of these records after a "
+    "failover. A master grants no lock beyond the limit of 200,000 locks. A lock counts as one more lock for each 256 characters in the "
+    "names of its consumer group, client, topic and broker group.",
     source=LOCKS,
     upstream="not compared",
     modes=("single", "async-pair"),

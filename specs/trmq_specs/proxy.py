@@ -17,8 +17,8 @@ The next master may be the same broker, if only its process had ended.
 - A connection through the proxy ends when its master fails, if the connection comes from trmq's own client, or if the proxy forwards its
   TLS without decrypting it. The client must then retry. P-PXY-11 lists further kinds of connection that end with their broker.
 - If the proxy forwards a TLS connection without decrypting it, the proxy cannot read, repeat or answer its requests, and sets no time limit
-  for them. While the master's port leads to a slave, the proxy closes such a connection to that port, unless the slave has shown that it is
-  a trmq broker.
+  for them. While a broker group has no master, the proxy's port for the master may lead to a slave. The proxy then closes such a TLS
+  connection to that port, unless it knows from the slave's answers that the slave is a trmq broker.
 - A retry that the client itself makes may store a second copy of the message, unless the brokers have a duplicate window (a list of recent
   message ids, see P-ONCE-1).
 - If the proxy repeats a send at an Apache broker, that broker may store the message twice.
@@ -28,8 +28,9 @@ The next master may be the same broker, if only its process had ended.
   again after the reboot. The reason is that a reboot takes longer than the request's timeout.
 - While a name server still lists a dead master, a pull through the proxy may not be served by a slave. If the master of a broker group
   without elections dies without closing its connections, the name server lists it for up to 20 s more.
-- The brokers may get other ports at the proxy after all name servers have lost their disks while no proxy ran, unless the broker groups
-  have names such as `broker-a`, from which the proxy can compute the ports.
+- Clients reach each broker through a port of the proxy. These ports may change, so that clients need a new route, after all name servers
+  have lost their disks while no proxy ran, unless the broker groups have names such as `broker-a`, from which the proxy can compute the
+  ports.
 - The proxies of a cluster may use different ports for the same broker for a while. That happens if two proxies choose the same ports for
   two new broker groups, and one proxy needs over 50 ms longer than the other to record its choice at the name servers.
 - A port of the proxy may lead to a broker of another broker group, if this broker has taken over the address of the port's own broker and
@@ -70,9 +71,9 @@ MACHINE_DELIVERED_S = 5.0
 TWO_POLLS_S = 70.0
 """The time for two route polls of an official client. The first poll may go to the dead machine, and run into its timeout."""
 ONE_FAILOVER = (
-    "Exception: the promise covers only one failover (one replacement of the master). After any other fault or change of the master, it "
-    "does not apply until the broker group is settled again: the group has no fault, all its brokers have caught up, and a message has "
-    "gone through the proxy."
+    "Exception: the promise covers only one failover (one replacement of the master). After a second failover, or after any fault that "
+    "is not part of the first one, the promise does not apply until the broker group is settled again: the group has no fault, all its "
+    "brokers have caught up, and a message has gone through the proxy."
 )
 
 
@@ -411,11 +412,12 @@ class Failover:
 
 @clause(
     "P-PXY-1",
-    "In Raft mode and controller mode, a send through the proxy with the defaults of Java's client (three tries within 3 s) does not fail "
-    "because the master is killed, paused or cut off, or transfers leadership. A master also transfers leadership before a clean stop. "
-    "The promise has these conditions. Before the fault, all brokers of the broker group had caught up with the master, and no other "
-    f"fault follows. The name server lists another broker as the master at most {LISTED_S:g} s after the send began, and at most "
-    f"{ELECTION_S:g} s after it removed the former master. The new master has enough replicas to acknowledge the send.",
+    "In Raft mode and controller mode, a send through the proxy with the defaults of Java's client (three tries within 3 s) does not "
+    "fail because the master is killed, paused or cut off, or transfers leadership. A master also transfers leadership before a clean "
+    "stop. The promise has three conditions. First, before the fault, all brokers of the broker group had caught up with the master, and "
+    f"no other fault follows. Second, the name server must list another broker as the master at most {LISTED_S:g} s after the send began, "
+    f"and at most {ELECTION_S:g} s after it removed the former master. Third, the new master must have enough replicas to acknowledge the "
+    "send.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client sends to the former master until it next asks for the route",
     modes=ELECTED,
@@ -441,12 +443,13 @@ def a_failover_fails_no_send(history: History) -> Witnesses:
     "P-PXY-2",
     "Once a proxy's route has named a port for a broker group, that port never connects a client to another broker group. This is also "
     "true after a broker group is added, after a proxy restarts, after a name server loses its disk, and when another broker group "
-    "registers the address of a former broker. Exception: the proxy's ports may change if all name servers have lost their disks while no "
-    "proxy was running, unless the broker groups have names such as broker-a, from which the proxy can compute the ports. Exception: a "
-    "port of the proxy may lead to a broker of another broker group, if this broker has taken over the address of the port's own broker, "
-    "and has not registered at the name servers yet. Exception: a proxy may give a port to another broker group if the number of a broker "
-    "group changes at the name servers (that number selects the group's ports). For example, an operator changes the number, or two "
-    "proxies have chosen the same number for two new broker groups.",
+    "registers the address of a former broker. Exception: the proxy's ports may change if all name servers have lost their disks while "
+    "no proxy was running, unless the broker groups have names such as broker-a, from which the proxy can compute the ports. Exception: "
+    "a port of the proxy may lead to a broker of another broker group, if this broker has taken over the address of the port's own "
+    "broker, and has not registered at the name servers yet. Exception: each broker group has a number that selects its ports; the "
+    "proxies choose that number and record it at the name servers. If a group's number changes, a proxy may give the group's former "
+    "ports to another broker group. For example, an operator changes the number, or two proxies have chosen the same number for two new "
+    "broker groups, so that one of these groups needs another number.",
     source="ref:client#1",
     upstream="a client reaches whichever broker has the address, until it next asks for the route",
     modes=EVERYWHERE,
@@ -559,10 +562,11 @@ def periods(history: History) -> list[Period]:
 
 @clause(
     "P-PXY-5",
-    "A client that never retries keeps its connection through the proxy to a settled broker group, even during a failover (a replacement "
-    f"of the master) of at most {LISTED_S:g} s. A broker group is settled if it has no fault, all its brokers have caught up, and a "
-    "message has gone through the proxy since the last fault. The client's send ends without an error, unless a failover ends more than "
-    f"{LISTED_S:g} s after the send began, or more than {ELECTION_S:g} s after the name server removed the former master. {ONE_FAILOVER}",
+    "A client that never retries keeps its connection through the proxy to a settled broker group, and also through a failover (a "
+    f"replacement of the master) of at most {LISTED_S:g} s, if the group was settled just before that failover. A broker group is settled "
+    "if it has no fault, all its brokers have caught up, and a message has gone through the proxy since the last fault. The client's "
+    f"send ends without an error, unless a failover ends more than {LISTED_S:g} s after the send began, or more than {ELECTION_S:g} s "
+    f"after the name server removed the former master. {ONE_FAILOVER}",
     source="ref:articles#sending; ref:client#3",
     upstream="a send with a queue selector fails, and the next sends fail too until the client asks for the route",
     modes=EVERYWHERE,
@@ -583,10 +587,10 @@ def a_client_needs_no_retry(history: History) -> Witnesses:
     "Brokers without a duplicate window (the list of recent message ids that duplicateWindowKeys turns on) store each send through the "
     "proxy at most once, even if the proxy repeats it. If the send gets SEND_OK, it has a record of its own at the offset in the answer, "
     "until the broker deletes that part of the queue. So if an application deliberately sends one message twice, the queue has two "
-    "records. Exception: Apache's brokers and older trmq brokers may store a send twice if the proxy repeats it. Exception: a broker may "
-    "store a second copy of a send that the proxy repeats, if clientSendTimeoutMs is higher at the proxy than at the broker. Exception: a "
-    "broker may store a second copy of a batch from Apache's Go client that the proxy repeats, if there is NAT between the proxy and the "
-    "brokers, and sendProxyProtocol is off.",
+    "records. Exception: Apache's brokers, and trmq brokers before 0.3.0, may store a send twice if the proxy repeats it. Exception: a "
+    "broker may store a second copy of a send that the proxy repeats, if clientSendTimeoutMs is higher at the proxy than at the broker. "
+    "Exception: a broker may store a second copy of a batch from Apache's Go client that the proxy repeats, if there is NAT between the "
+    "proxy and the brokers, and sendProxyProtocol is off.",
     source="ref:articles#sending; ref:client#3",
     upstream="a client's retry can store a second copy",
     modes=EVERYWHERE,
@@ -633,12 +637,13 @@ def sends_keep_their_order(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-8",
-    "A consumer that reads through the proxy from a settled broker group needs no new heartbeat after a failover (a replacement of the "
-    f"master) of at most {LISTED_S:g} s. A broker group is settled if it has no fault, all its brokers have caught up, and a message has "
-    "gone through the proxy since the last fault. The master lists the consumer as a member of its consumer group, even if that master is "
-    f"new. The consumer gets each message within {DELIVERED_S:g} s after the message's SEND_OK or, in a failover, after the next master's "
-    "first SEND_OK. If the proxy's port for a slave leads to the master, the proxy forwards no heartbeat and no long-polling pull from "
-    f"that port, so that the master counts no consumer twice. {ONE_FAILOVER}",
+    "A consumer that reads through the proxy needs no new heartbeat after a failover (a replacement of the master) of at most "
+    f"{LISTED_S:g} s, if the broker group was settled just before that failover. A broker group is settled if it has no fault, all its "
+    "brokers have caught up, and a message has gone through the proxy since the last fault. The master lists the consumer as a member of "
+    f"its consumer group, even if that master is new. The consumer gets each message within {DELIVERED_S:g} s after the message's SEND_OK "
+    "or, in a failover, after the next master's first SEND_OK. After a slave has become the master, the proxy's port for that slave may "
+    "lead to the master too. The proxy then forwards no heartbeat and no long-polling pull from that port, so that the master counts no "
+    f"consumer twice. Apache's consumers get an empty answer from the proxy, and pull at the master's port instead. {ONE_FAILOVER}",
     source="ref:articles#consuming; ref:client#4",
     upstream="a consumer gets nothing until it next asks for the route and sends a heartbeat",
     modes=EVERYWHERE,
@@ -688,11 +693,12 @@ def a_given_up_send_is_not_repeated(history: History) -> Witnesses:
     "P-PXY-10",
     "Until the proxy closes a client's connection, each of Apache's clients gets exactly one answer to each request that expects an "
     f"answer, and none to a one-way request. The answer to a request for a queue's lock comes within {LOCK_TIMEOUT_S:g} s. Once a request "
-    f"is {TIMEOUT_S:g} s old, the proxy no longer lets it wait for a missing broker, unless it is a pull or a pop. If clientSendTimeoutMs "
-    "is longer, its value replaces that time. After a request is answered, it occupies no memory in the proxy. Exception: a one-way send, "
-    "and a one-way commit or rollback of a transaction, wait in the proxy for a missing broker without a time limit of their own. "
-    "Exception: a client gets no answer if it would misinterpret an error, as Apache's Go client does for some requests. The proxy "
-    "forgets a request that a broker has left unanswered for 120 s.",
+    f"is {TIMEOUT_S:g} s old, and the proxy has no connection to a broker for it, the proxy answers it with an error; only a pull or a "
+    "pop may wait longer. If clientSendTimeoutMs is longer than 3 s, its value replaces these 3 s. After a request is answered, it "
+    "occupies no memory in the proxy. Exception: a one-way send, and a one-way commit or rollback of a transaction, have no time limit. "
+    "They wait in the proxy until a broker is available, or until the proxy closes the client's connection. Exception: a client gets no "
+    "answer if it would misinterpret an error, as Apache's Go client does for some requests. A client also gets no answer to any request "
+    "that a broker has left unanswered for 120 s, because the proxy then drops that request.",
     source="ref:client#3; ref:refusals#4",
     upstream="a request to a dead broker runs into its timeout",
     modes=EVERYWHERE,
@@ -731,12 +737,12 @@ def _answer_is_due(history: History, request: RequestRead) -> float:
     "P-PXY-11",
     "When a broker fails, the proxy repeats a client's request at the next broker only if that is safe. The proxy never repeats an "
     "administrative request, such as the change of a topic. Except for a heartbeat, it repeats no request once a broker has carried it "
-    "out and the answer, if there is one, has reached the proxy. It marks each repeated send as a repeat, so that the broker can look for "
-    "a first copy. It keeps a one-way send until a broker serves it, unless the proxy closes the client's connection first. If a Java "
-    "client has closed its connection, the proxy repeats none of its requests that expect an answer. The proxy moves a client's "
-    "connection to the next broker, except in three cases: the client is trmq's own client, the connection has created a state in its "
-    "broker that the proxy cannot restore (such as a subscription to lite topics, or heartbeats that are too large or too many to keep), "
-    "or the client has used one request id (opaque) for two open requests.",
+    "out and the answer, if there is one, has reached the proxy. It marks each repeated send as a repeat, so that the broker can look "
+    "for a first copy. It holds a one-way send, and repeats it if necessary, until a broker has carried it out, unless the proxy closes "
+    "the client's connection first. If a Java client has closed its connection, the proxy repeats none of its requests that expect an "
+    "answer. The proxy moves a client's connection to the next broker, except in three cases: the client is trmq's own client, the "
+    "connection has created a state in its broker that the proxy cannot restore (such as a subscription to lite topics, or heartbeats "
+    "that are too large or too many to keep), or the client has used one request id (opaque) for two open requests.",
     source="ref:client#3; ref:refusals#4",
     upstream="a one-way send to a dead broker is lost",
     modes=EVERYWHERE,
@@ -773,8 +779,9 @@ def only_safe_requests_are_repeated(history: History) -> Witnesses:
 @clause(
     "P-PXY-12",
     "The proxy forwards no pop request to a slave that is an Apache broker, because that slave would skip the popped messages after it "
-    "becomes the master. A master, or a slave that is a trmq broker, gets a client's pop requests, at least from the second request on; "
-    "the proxy itself may answer the first one with an empty result. The proxy refuses no pop request for a master or for a trmq slave.",
+    "becomes the master. The proxy does forward pop requests to a master, and to a slave that is a trmq broker. It may answer a client's "
+    "first pop request to a broker itself, with an empty result, while it finds out whether that broker is a trmq broker. The proxy "
+    "refuses no pop request for a master or for a trmq slave.",
     source="org.apache.rocketmq.broker.processor.PopMessageProcessor; ref:articles#consuming",
     upstream="its slave accepts the pop",
     modes=(*PAIRS, *ELECTED),
@@ -839,7 +846,9 @@ def an_own_proxy_hides_a_lost_machine(history: History) -> Witnesses:
     "If each of the three machines of a cluster in Raft mode runs a proxy, and a client uses these three proxies as its name servers, no "
     "send fails when one machine shuts down cleanly and returns. This requires that the stopping proxy directs its clients to the other "
     "proxies, and waits for them to move. It does not do that with handOverDrainMs=0 or --advertise, or if its only address is 127.0.0.1 "
-    "or ::1. A proxy that listens on all addresses, or has remotingSharesPort, does it only if proxyOnEachMachine is on.",
+    "or ::1. Two kinds of proxy do it only if their setting proxyOnEachMachine is on: a proxy that listens on all addresses, and one "
+    "with remotingSharesPort (its name server port also serves a master). Both settings are off by default; proxyOnEachMachine says that "
+    "a proxy runs on each broker's machine.",
     source="ref:client#1",
     upstream="its proxy needs a load balancer",
     modes=RAFT_MODE,
@@ -852,9 +861,10 @@ def a_listed_proxy_sends_its_clients_away(history: History) -> Witnesses:
 
 @clause(
     "P-PXY-16",
-    "If a client uses the proxies on the three machines of a cluster in Raft mode as its name servers, and proxyOnEachMachine is on, the "
-    "death of a machine fails only those sends that would also fail without a proxy. These are the sends from Apache's clients to a "
-    "master that ran on the dead machine, until the client has asked for the route a second time.",
+    "If a client uses the proxies on the three machines of a cluster in Raft mode as its name servers, and these proxies have the "
+    "setting proxyOnEachMachine (which makes routes list the proxy of each broker's machine), the death of a machine fails only those "
+    "sends that would also fail without a proxy. These are the sends from Apache's clients to a master that ran on the dead machine, "
+    "until the client's second periodic request for the route after the machine's death (clients ask every 30 s).",
     source="ref:client#1",
     upstream="each route names the proxy that has given it",
     modes=RAFT_MODE,

@@ -4,8 +4,9 @@ Both modes with automatic failover are based on the Raft algorithm (ref:articles
 nodes store their state in a Raft log. In Raft mode, the brokers use the same election code, with the commit log as Raft's log. P-EL-1 to
 P-EL-6 check the brokers in Raft mode. On this page, a *member* of a Raft group is a controller node or a voting broker.
 
-The clauses of this page apply even while network messages are lost, repeated or late, while members crash before or after a write, and
-while members are added or removed one at a time. They also apply while one member at a time loses its disk.
+The clauses of this page apply even while network messages are lost, repeated or late, while members of the Raft group (controller nodes or
+voting brokers) crash before or after any write to their disks, and while members are added or removed one at a time. They also apply while
+one member at a time loses its disk.
 
 A Raft group is *calm* if no fault is active, and all members have applied the leader's log. The *election timeout* is the time without a
 sign of the leader after which the members elect a new leader. For brokers, it is `voterElectionTimeoutMs` (1 s by default). A member has
@@ -17,7 +18,9 @@ sign of the leader after which the members elect a new leader. For brokers, it i
   members are present.
 - The clauses of this page promise nothing about a member that returns with an old copy of its disk, or that sends false information.
 - A member *declines* to become the leader while it is stopping, is unhealthy, lacks records, or has just failed to take over (P-RAFT-21).
-  The leader need not transfer leadership to a member that declines, and an election or its winner need not wait for that member.
+  The leader need not transfer leadership to a member that declines. Normally, a member whose log starts at an earlier offset can delay an
+  election in order to win it, and a new leader serves no consumers for a short time while such a member catches up to take over. Neither
+  wait is promised for a member that declines.
 """
 
 from __future__ import annotations
@@ -206,7 +209,8 @@ class FollowerDescribed(FeatureEvent):
 
 @dataclass
 class Committed:
-    """Model: the one log of the Raft group. For each index, it has the entry that was first applied there, and the term of that moment."""
+    """Model: the one log of the Raft group. For each index, it has the entry that a member first applied there, and that member's term when
+    it did."""
 
     entries: dict[int, tuple[object, int]] = field(default_factory=dict)
 
@@ -296,7 +300,8 @@ def leaders_are_complete(history: History) -> Witnesses:
 @clause(
     "P-RAFT-5",
     "All members of a Raft group apply the same entry at each index, and their state machines are equal after that entry. Exception: "
-    "brokers in Raft mode may apply another entry at an index after the group has lost the committed entry at that index (P-RAFT-4).",
+    "brokers in Raft mode may apply two different entries at one index: if the group has lost the committed entry at that index, a new "
+    "entry takes its place (P-RAFT-4).",
     source="ref:ha-semantics#P-RAFT-5",
     modes=ELECTED,
     mutants=("an_old_snapshot_is_installed",),
@@ -413,10 +418,11 @@ def the_deposed_are_not_confirmed(history: History) -> Witnesses:
 @clause(
     "P-RAFT-11",
     f"A Raft group that had no fault and no lagging member gets a new leader within {REPLACED_S:g} election timeouts in each of these "
-    "cases. First, a minority that includes the leader dies or is cut off. Second, the leader resigns or is unhealthy. Third, another "
-    "member should lead, because an operator has chosen it, it is the preferred leader, or it has older records (its log starts at an "
-    "earlier offset). By the end of that time, the old leader has stepped down. Exception: a member that is preferred, or has older "
-    "records, does not replace a working leader in the cases that P-RAFT-18 and P-RAFT-19 list.",
+    "cases. First, a minority that includes the leader dies or is cut off. Second, the leader resigns or is unhealthy. Third, an "
+    "operator has chosen another member as the leader, or another member is the preferred leader (preferredLeaderId), or another member "
+    "still has old records that the leader lacks (its log starts at an earlier offset). By the end of that time, the old leader has "
+    "stepped down. Exception: a member normally replaces a working leader if it is configured as the preferred leader, or if its log "
+    "starts at an earlier offset than the leader's. It does not do so in the cases that P-RAFT-18 and P-RAFT-19 list.",
     source="ref:ha-semantics#P-RAFT-8, #P-RAFT-9",
     kind="eventually",
     modes=ELECTED,
@@ -430,9 +436,9 @@ def the_leader_is_replaced(history: History) -> Witnesses:
 @clause(
     "P-RAFT-12",
     "The leader of a Raft group keeps its role and its term while a minority of followers restarts, or is cut off and returns. This "
-    "applies if the group had no fault and no lagging member before. Exception: the leader may transfer leadership to a follower that has "
-    "returned, if that follower is the preferred leader or has older records (its log starts at an earlier offset), or if the leader is "
-    "unhealthy (P-RAFT-11).",
+    "applies if, just before that event, no fault was active and no member was lagging. Exception: the leader may transfer leadership to "
+    "a follower that has returned, if that follower is the preferred leader or has older records (its log starts at an earlier offset), "
+    "or if the leader is unhealthy (P-RAFT-11).",
     source="ref:ha#7.4",
     modes=ELECTED,
     mutants=("a_campaign_needs_no_pre_vote",),
@@ -448,10 +454,11 @@ def followers_depose_no_leader(history: History) -> Witnesses:
 @clause(
     "P-RAFT-13",
     "If a majority of a Raft group needs the vote of a member whose machine has rebooted, and which has not caught up since, the group "
-    f"elects no leader for {ALL_VOTES_S:g} s, unless all members vote. The reason is that an absent member may have records that the "
-    f"rebooted member has lost. Any majority elects a leader within {REPLACED_S:g} election timeouts, counted from the end of that wait if "
-    "the wait applies. Exception: a majority elects no leader in the three cases of P-RAFT-15, in which the member with the most "
-    "up-to-date log may be absent.",
+    f"elects no leader for {ALL_VOTES_S:g} s, unless all members vote. The 30 s begin when a candidate first has the votes of such a "
+    "majority. The reason is that an absent member may have records that the rebooted member has lost. Any majority elects a leader "
+    f"within {REPLACED_S:g} election timeouts, counted from the end of that wait if the wait applies. Exception: even a majority elects "
+    "no leader in the three cases of P-RAFT-15. The reason is that, in these cases, the member with the most up-to-date log may be one "
+    "that is down or unreachable.",
     source="ref:ha#H28",
     upstream="DLedger does not wait after a reboot",
     modes=ELECTED,
@@ -466,12 +473,12 @@ def rebooted_votes_wait_for_all(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-14",
-    "The winner of an election trusts the consumers' offsets only if it was elected by a majority of voters that have lost no records. A "
-    "winner that trusts the offsets assumes that its own log has all committed records. A winner that does not trust them may move "
-    "consumers back to earlier offsets, so that they skip no new message. A voter counts as having lost records after each unclean stop, "
-    "truncation of a damaged log, or move to another address, until it has caught up with a master. The winner never trusts the offsets in "
-    "the first election after a forced switch (an operator's change of the voters with `trmq ha switch --force`). In any other election, "
-    "the winner does trust them if no voter has lost records.",
+    "The winner of an election trusts that the consumers' offsets still fit its log only if more than half of all voters have voted for "
+    "it and have lost no records. A winner that trusts the offsets assumes that its own log has all committed records. A winner that "
+    "does not trust them may move consumers back to earlier offsets, so that they skip no new message. A voter counts as having lost "
+    "records after each unclean stop, truncation of a damaged log, or move to another address, until it has caught up with a master. The "
+    "winner never trusts the offsets in the first election after a forced switch (an operator's change of the voters with `trmq ha "
+    "switch --force`). In any other election, the winner does trust them if no voter has lost records.",
     source="ref:ha#H28",
     upstream="a new master always trusts the consumers' offsets",
     modes=ELECTED,
@@ -488,11 +495,11 @@ def winners_know_their_doubts(history: History) -> Witnesses:
 @clause(
     "P-RAFT-15",
     "A Raft group elects no leader while the member that has the best (most up-to-date) log of all members may be absent. That is so in "
-    "three cases. First, a new group has not yet reached all its members and standbys (brokers that copy the log without a vote). Second, "
-    "a voter that is needed for the majority has lost records, and has not yet reached all other members. Third, a majority of the voters "
-    "of a broker group has restarted with empty data directories, and no operator has confirmed the possible loss of messages with `trmq "
-    f"ha switch --force`. Within {REPLACED_S:g} election timeouts after such a case has ended, a member with the best log of all members "
-    "is the leader.",
+    "three cases. First, a new group has not yet made contact with all its members and standbys (brokers that copy the log without a "
+    "vote). Second, a voter that is needed for the majority has lost records, and has not yet made contact with all other members. "
+    "Third, a majority of the voters of a broker group has restarted with empty data directories, and no operator has confirmed the "
+    f"possible loss of messages with `trmq ha switch --force`. Within {REPLACED_S:g} election timeouts after such a case has ended, a "
+    "member with the best log of all members is the leader.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="DLedger lets an empty member vote at once",
@@ -508,8 +515,9 @@ def the_best_log_is_awaited(history: History) -> Witnesses:
     "P-RAFT-16",
     "If the leader of a Raft group dies, and one follower's log has older records than the logs of the other followers (it starts at an "
     "earlier offset), that follower becomes the next leader. Under any other leader, consumers would skip those older records. This "
-    "applies if the Raft group had no fault and no lagging member before. Exception: the follower whose log has the older records need not "
-    "become the next leader if its requests do not reach a majority of the members.",
+    "applies if, just before the leader's death, no fault was active and no member was lagging. Exception: a follower whose log starts "
+    "at an earlier offset than the other followers' logs need not become the next leader if its requests for votes do not reach a "
+    "majority of the members.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=ELECTED,
@@ -527,8 +535,8 @@ def older_records_lead_first(history: History) -> Witnesses:
     "P-RAFT-17",
     "In most failovers, a Raft group has a new leader within half an election timeout if the old leader resigns or its process dies. If "
     "the old leader goes silent without closing its connections, most failovers take at most two election timeouts. The election timeout "
-    "is the time without a sign of the leader after which the members elect a new leader. These times apply if the group's disks are fast, "
-    "and the group had no fault and no lagging member before.",
+    "is the time without a sign of the leader after which the members elect a new leader. These times apply if the group's disks are "
+    "fast, and if, just before the failover, no fault was active and no member was lagging.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -543,10 +551,11 @@ def failovers_are_quick(history: History) -> Witnesses:
 @clause(
     "P-RAFT-18",
     "If the target of a leadership transfer does not take over, the leader gives up the transfer after one election timeout, and appends "
-    f"nothing to its log during that time. The leader begins the next transfer by itself only after {TRANSFER_PAUSE} more election "
-    "timeouts. The leader begins no transfer to the preferred member (preferredLeaderId) by itself if that member is far behind, or lacks "
-    "older records that the leader has (the member's log starts at a later offset). Exception: a failed leadership transfer ends sooner if "
-    "the connection to its target closes, or the target is removed from the group.",
+    "nothing to its log during that time. A leader also begins transfers without an operator's request, for example to the preferred "
+    f"member (preferredLeaderId). After a failed transfer, it waits {TRANSFER_PAUSE} election timeouts before the next such automatic "
+    "transfer. It begins no automatic transfer to the preferred member if that member is far behind, or lacks older records that the "
+    "leader has (the member's log starts at a later offset). Exception: the leader gives up a leadership transfer before one election "
+    "timeout has passed if the connection to its target closes, or the target is removed from the group.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -561,11 +570,11 @@ def transfers_stop_appends_briefly(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-19",
-    "A Raft leader keeps its role and its term if its messages are interrupted for half an election timeout, or if the member that should "
-    "replace it cannot take over. A follower that has older records (its log starts at an earlier offset) does not replace the leader in "
-    "two cases: an operator has chosen this leader, as with `trmq ha transfer`, or the leader's own retention has deleted those records "
-    "since its election. If an earlier leader had asked a member to take over, and that request arrives late, the current leader also "
-    "stays.",
+    "A Raft leader keeps its role and its term if its network traffic to the followers is interrupted for half an election timeout, or "
+    "if the target of a leadership transfer cannot take over. A follower that has older records (its log starts at an earlier offset "
+    "than the leader's) normally replaces the leader, so that consumers can read those records. It does not in two cases: an operator "
+    "has chosen this leader, as with `trmq ha transfer`, or the leader's own retention has deleted those records since its election. If "
+    "an earlier leader had asked a member to take over, and that request arrives late, the current leader also stays.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,
@@ -581,12 +590,13 @@ def a_sound_leader_stays(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-20",
-    "In Raft mode, the winner of an election serves no consumer while another voter, which has older records (its log starts at an earlier "
-    "offset), catches up in order to become the master. Under the winner, consumers would skip those older records. The winner waits for "
-    f"that voter for {INTERIM_TIMEOUTS} election timeouts. If that voter has not caught up by then, the winner serves consumers at the "
-    f"latest {INTERIM_TIMEOUTS + 1} election timeouts after the election. If no other voter has older records, the winner serves consumers "
-    "within one election timeout. Exception: the winner of an election does not wait for a voter with older records if the winner got its "
-    "role by a leadership transfer. Nor does it wait if that voter does not answer, or has a log that ends before the winner's log begins.",
+    "In Raft mode, the winner of an election serves no consumer while another voter, which has older records (its log starts at an "
+    "earlier offset), catches up in order to become the master. Under the winner, consumers would skip those older records. The winner "
+    f"waits for that voter for {INTERIM_TIMEOUTS} election timeouts. If that voter has not caught up by then, the winner serves consumers "
+    f"at the latest {INTERIM_TIMEOUTS + 1} election timeouts after the election. If no other voter has older records, the winner serves "
+    "consumers within one election timeout. Exception: in three cases, the winner of an election serves consumers without waiting for a "
+    "voter whose log starts at an earlier offset to take over: the winner got its role by a leadership transfer, that voter does not "
+    "answer, or that voter's log ends before the winner's log begins. Consumers may then skip the old records that the winner lacks.",
     source="ref:ha#H1",
     upstream="an election ignores where a log starts",
     modes=("vote",),
@@ -602,12 +612,14 @@ def interim_masters_serve_no_reads(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-21",
-    f"In Raft mode, if a voter becomes the master and cannot commit, it steps down within {QUORUM_S:g} s, or within {QUORUM_S:g} election "
-    "timeouts if that is longer. After that, or after it has lost the election of a leadership transfer, this voter replaces no working "
-    f"master for {DECLINES_S:g} s, even if it is the preferred master. That waiting time doubles with each failure, up to one hour. "
-    "Exception: a new master that cannot commit yet keeps its role while its promotion to master makes progress (P-RAFT-22). Exception: if "
-    "a voter has stepped down without any commit, and wins again within 10 minutes without a leadership transfer, its time limit for the "
-    "first commit doubles, up to 16 times the usual limit.",
+    "In Raft mode, if a voter becomes the master and cannot commit records of its log (get them confirmed by a majority), it steps down "
+    f"within {QUORUM_S:g} s after its election, or within {QUORUM_S:g} election timeouts if that is longer. After that, or after it has "
+    f"lost the election of a leadership transfer, this voter replaces no working master for {DECLINES_S:g} s, even if it is the preferred "
+    "master. That waiting time doubles each time this voter fails in one of these two ways, up to one hour, and returns to 10 s once the "
+    "voter commits as the master. Exception: the winner of an election that has not committed a record yet does not step down while its "
+    "promotion (its work before it can serve as the master) still advances (P-RAFT-22). Exception: a new master that commits no record "
+    "normally steps down after 5 s. If a voter has stepped down for that reason, and wins again within 10 minutes without a leadership "
+    "transfer, it gets twice as much time as before, up to 16 times the usual limit.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -625,10 +637,11 @@ def failing_voters_give_way(history: History) -> Witnesses:
 
 @clause(
     "P-RAFT-22",
-    "In Raft mode, the winner of an election keeps its role while its promotion to master (its work before it can serve as the master) "
-    f"makes progress, or if the promotion takes less than {QUORUM_S:g} s. The broker group then commits a record within the time of that "
-    f"promotion plus {REPLACED_S:g} election timeouts. This is also true after a master has given up its role. If each winner's promotion "
-    f"makes no progress for up to 12 s, the group commits a record within {SLOW_PROMOTIONS_S:g} s.",
+    "In Raft mode, the winner of an election remains the Raft leader while its promotion to master (its work before it can serve as the "
+    f"master) makes progress, or if the promotion takes less than {QUORUM_S:g} s. The broker group then commits a record within the time "
+    f"of that promotion plus {REPLACED_S:g} election timeouts. Both promises also apply to an election that follows after a master has "
+    "given up its role. A winner whose promotion stalls for longer may step down, and another election follows. Even if the promotion of "
+    f"every winner stalls for up to 12 s, the group commits a record within {SLOW_PROMOTIONS_S:g} s after it lost its master.",
     source="ref:ha#7.4",
     kind="eventually",
     upstream="not compared",
@@ -649,10 +662,10 @@ def slow_winners_get_time(history: History) -> Witnesses:
 @clause(
     "P-RAFT-23",
     "A leadership transfer that an operator requests, as with `trmq ha transfer`, begins if and only if the request goes to the leader, "
-    "the target is a follower, and no transfer to another member is running. The transfer ends when its target is lost or is removed from "
-    "the group. The leader knows which followers have answered within the last election timeout, and which followers decline to become the "
-    "leader. Exception: a master in Raft mode refuses a second request for a leadership transfer while it still carries out the first "
-    "request, even if both name the same voter.",
+    "the target is a follower, and no transfer to another member is running. The transfer ends when its target is lost or is removed "
+    "from the group. The leader can report which followers have answered within the last election timeout, and which followers decline "
+    "to become the leader. Neither fact prevents a requested transfer from beginning. Exception: a master in Raft mode refuses a second "
+    "request for a leadership transfer while it still carries out the first request, even if both name the same voter.",
     source="ref:ha#7.4",
     upstream="not compared",
     modes=ELECTED,

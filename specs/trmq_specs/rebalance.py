@@ -13,9 +13,9 @@ a rebalance, the old owner first finishes its current message, however long that
 consumer expire after 60 s. But a queue can have two owners for up to 30 s after a master has started without knowing the locks, for example
 because it has no slaves. The page `order` has the exact promises.
 
-A fault of any broker can disturb the assignment of a consumer group's queues, for two reasons. A client counts as a consumer of the group
-while any master lists it. And if a broker group leaves a topic's route, the shares of all consumers change. This applies to the queues of
-the consumer group's retry topic too.
+A fault of any broker can disturb the assignment of a consumer group's queues, for two reasons. First, a client gets a share of the queues
+as long as any master has it in its list of the consumer group's consumers, even if that list is out of date. Second, if a broker group
+leaves a topic's route, the shares of all consumers change. Both reasons also apply to the queues of the consumer group's retry topic.
 
 The clauses of this page are also based on the classes `RebalanceImpl` and `AllocateMessageQueueAveragely` in the source code of Apache
 RocketMQ 5.4.0, and on the description of Apache's clients in ref:client#5.
@@ -201,15 +201,16 @@ def shares_fit_together(history: History) -> Witnesses:
 
 @clause(
     "P-REB-2",
-    "When a consumer group has been stable for 21 s, every queue of its topic belongs to exactly one of its consumers. The consumer group "
-    "is stable from the latest of three moments. The first is the last time that a consumer joined, left or crashed. The second is 130 s "
-    "after a consumer went silent without closing its connection. The third is 40 s after a topic was created, a node started or stopped, "
-    "or a pause or a fault of a link, a disk or a clock ended. Here every node counts, in any broker group, except for the consumers of "
-    "other consumer groups. An orderly consumer group is stable only after its consumers have finished the messages that keep a queue "
-    "from moving, and only 60 s after a consumer has died, when that consumer's queue locks expire. This requires that each broker group "
-    "with queues of the topic has a running broker. For an orderly consumer group, that broker must be the master. This requires also "
-    "that all consumers of the consumer group subscribe to the same topics, and use the same allocation strategy, one that omits no "
-    "queue. Exception: in a broadcasting consumer group, each consumer reads all queues.",
+    "When a consumer group has been stable for 21 s, every queue of its topic belongs to exactly one of its consumers. The consumer "
+    "group is stable from the latest of three moments. The first is the last time that a consumer joined, left or crashed. The second is "
+    "130 s after a consumer went silent without closing its connection. The third is 40 s after a topic was created, a node started or "
+    "stopped, or a pause or a fault of a link, a disk or a clock ended. Here every node counts, in any broker group, except for the "
+    "consumers of other consumer groups. An orderly consumer group is stable only after its consumers have finished the messages that "
+    "they were handling during the rebalance (such a message keeps its queue from moving to another consumer), and only 60 s after a "
+    "consumer has died, when that consumer's queue locks expire. This requires that each broker group with queues of the topic has a "
+    "running broker. For an orderly consumer group, that broker must be the master. This requires also that all consumers of the "
+    "consumer group subscribe to the same topics, and use the same allocation strategy, one that omits no queue. Exception: in a "
+    "broadcasting consumer group, each consumer reads all queues.",
     source=REBALANCE,
     kind="eventually",
     mutants=("nobody_looks_again", "the_dead_stay_members"),

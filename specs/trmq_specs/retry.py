@@ -10,8 +10,9 @@ refers to it. If the broker does not accept the send-back (the request that retu
 to the retry topic (Apache's Go client skips this step). If that send also fails, the consumer handles the message again locally after 5 s.
 
 A send-back (the request that returns a failed message) is *confirmed* when the broker has answered with success, and the stored copy is
-flushed and replicated as the broker's settings require. A send-back is *in doubt* if it is not confirmed. It is also in doubt if the
-consumer or the queue's master was down or had a fault at that time, or in the 40 s before.
+flushed and replicated as the broker's settings require. A send-back is *in doubt* if it is not confirmed. Even a confirmed send-back is in
+doubt if the consumer or the queue's master went down or had a fault while the send-back was under way, or was down or had a fault in the 40
+s before.
 
 The clauses of this page are also based on `AbstractSendMessageProcessor#consumerSendMsgBack` and `ConsumeMessageConcurrentlyService` in the
 source code of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-semantics#P-RTY-1, #P-RTY-2, and in ref:client#6.
@@ -265,14 +266,14 @@ def comes_again(history: History) -> Witnesses:
     "try follows. The dead letter has the message's body, its message id (UNIQ_KEY) and a reference to the original. The consumer causes "
     "this with a final send-back, the request that returns a failed message to the broker. Each final send-back that the broker confirms "
     "stores exactly one dead letter, as safely as a send (P-LOSS-1). An unconfirmed final send-back stores at most one dead letter, and "
-    "if it stores none, the consumer group causes the missing dead letter within 60 s, once the group is stable (no consumer has joined "
-    "or left, and there was no recent fault; see P-REB-2). Exception: after a send-back (the request that returns a failed message) that "
-    "is in doubt, the consumer may handle its own copy of the message once more, and the copy that the broker stored may still arrive. A "
-    "send-back is in doubt if the broker has not confirmed it, or if the consumer or the master had a fault at that time or in the 40 s "
-    "before. Exception: a duplicate of an earlier try of a failed message may still arrive after the last try (P-DUP-3, P-DUP-4). "
-    "Exception: the broker accepts a failed message but drops it, and stores neither a retry nor a dead letter, in three cases: an "
-    "operator has deleted or purged the message's topic; the consumer group has retryQueueNums=0; or the consumer is Apache's Go client, "
-    "and retention has already deleted the message.",
+    "if it stores none, the consumer group returns the message to the broker again, so that the dead letter is stored within 60 s, once "
+    "the group is stable (no consumer has joined or left, and there was no recent fault; see P-REB-2). Exception: after a send-back (the "
+    "request that returns a failed message) that is in doubt, the consumer may handle its own copy of the message once more, and the "
+    "copy that the broker stored may still arrive. A send-back is in doubt if the broker has not confirmed it, or if the consumer or the "
+    "master had a fault while it was under way or in the 40 s before. Exception: a duplicate of an earlier try of a failed message may "
+    "still arrive after the last try (P-DUP-3, P-DUP-4). Exception: the broker accepts a failed message but drops it, and stores neither "
+    "a retry nor a dead letter, in three cases: an operator has deleted or purged the message's topic; the consumer group has "
+    "retryQueueNums=0; or the consumer is Apache's Go client, and retention has already deleted the message.",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

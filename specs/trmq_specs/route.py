@@ -67,8 +67,9 @@ COPIED_S = 65.0
 
 
 class Registrations:
-    """Model: the registrations at one name server. Each address has one broker id, and each id has one address. A registration with an
-    older state version replaces no broker."""
+    """Model: the registrations at one name server. Each address has one broker id, and each id has one address. A broker that registers
+    under the id of a live broker takes that id over, unless its state version (a number that tells a newer master from an older one) is
+    lower than the live broker's."""
 
     def __init__(self) -> None:
         self.live: dict[tuple[str, int], BrokerRegistered] = {}  # by (broker group, broker id); expired ones stay, see `held`
@@ -180,11 +181,12 @@ def the_older_does_not_replace(history: History) -> Witnesses:
 
 @clause(
     "P-RT-4",
-    "If a broker group has a master, a name server's route lists each of the group's brokers within 1 s after that broker has registered, "
-    "independently of the other name servers. This applies to the route of each topic that a route has already shown on that broker group "
-    "with the same master. If the topic was deleted in that broker group, or the master has lost its disk, the clause applies only from "
-    "65 s after the topic is created again. Exception: routes list no standby (a broker that copies the log but does not vote, P-SITE-1), "
-    "and no broker that an operator has replaced with `trmq ha switch --force` (P-SITE-4).",
+    "If a broker group has a master, a name server's route lists each of the group's brokers within 1 s after that broker has "
+    "registered, independently of the other name servers. This applies to the route of a topic if any name server's route of that topic "
+    "has listed this broker group before, while the group had its present master. If the topic was deleted in that broker group, or the "
+    "master has lost its disk, the clause applies only from 65 s after the topic is created again. Exception: routes list no standby (a "
+    "broker that copies the log but does not vote, P-SITE-1), and no broker that an operator has replaced with `trmq ha switch --force` "
+    "(P-SITE-4).",
     source=WHOLE,
     kind="eventually",
     mutants=("slaves_are_left_out", "group_hides_another"),
@@ -237,8 +239,9 @@ def emptied_masters(history: History) -> list[tuple[float, str]]:
     "P-RT-5",
     "A broker registers with every name server. If a name server has lost its registrations, as in a restart, the broker registers with "
     "it again within 10 s. The 10 s begin when no process is paused and no fault of a link, a disk or a clock is active; pauses and "
-    "faults in other broker groups do not count. After that time, the name server's routes list the broker again, for each topic that a "
-    "route has already shown on the broker's group with the same master. P-RT-4 has the exceptions, such as deleted topics.",
+    "faults in other broker groups do not count. After that time, the name server lists the broker again in the route of a topic, if any "
+    "name server's route of that topic has listed the broker's group before, while the group had its present master. P-RT-4 has the "
+    "exceptions, such as deleted topics.",
     source=ALL,
     kind="eventually",
     mutants=("registers_at_one_only", "registers_once"),
@@ -346,9 +349,9 @@ def the_older_master_gives_way(history: History) -> Witnesses:
     "P-RT-8",
     "In master-slave mode, if a master starts while its broker group has no other master, the routes list it after at most 200 s, "
     "whichever broker was the master before. The 200 s begin again when a name server starts, and after each pause of a process and each "
-    "fault of a link, a disk or a clock; pauses and faults in other broker groups do not count. This applies to each topic that a route "
-    "had listed at least 65 s before the master's start, unless the topic was deleted in that broker group, or a master has lost its disk "
-    "(P-RT-4 has the exact conditions).",
+    "fault of a link, a disk or a clock; pauses and faults in other broker groups do not count. This applies to each topic whose route "
+    "first listed this broker group 65 s or more before the master's start. It does not apply if, since the topic's creation, the topic "
+    "was deleted in that broker group, or any master of that group has lost its disk (P-RT-4 has the exact conditions).",
     source=f"{MANAGER}#registerBroker; ref:design#D7",
     kind="eventually",
     mutants=("masters_give_way_for_good",),

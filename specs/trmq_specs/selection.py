@@ -6,10 +6,10 @@ A producer uses the writable queues in turn. After a failed attempt it tries ano
 new sends at other brokers. A broker is *bad* if the producer knows that it is unreachable (or slow, if the producer has the option
 `avoid_slow`). If all brokers are bad, the producer still tries one of them, because a send without an attempt certainly fails.
 
-A producer tries a broker again at which an attempt has failed, if the only other broker is unreachable. Apache's Java client does the same:
+A producer may return to a broker at which an attempt has failed, if all other brokers are unreachable. Apache's Java client does the same:
 `TopicPublishInfo` avoids only the broker that failed last, and `MQFaultStrategy` chooses any broker when no other is available or
-reachable. The history of a run does not show a failure to connect as an attempt, but it shows which brokers the producer knows to be
-unreachable or slow.
+reachable. The tests of this page do not count a failure to connect as an attempt. They record instead which brokers the producer knows to
+be unreachable or slow.
 
 The clauses of this page are also based on the classes `TopicPublishInfo` and `MQFaultStrategy` in the source code of Apache RocketMQ 5.4.0,
 and on the description of Apache's clients in ref:client#3.
@@ -106,8 +106,8 @@ class Choice:
 
 
 class Silences:
-    """Model: for each master, until when a send to it may wait in vain, because nothing has told the producer that its connection is
-    dead."""
+    """Model: for each master whose machine has failed, the time until which a producer may still send on its dead connection to that
+    master, and wait for an answer that never comes."""
 
     def __init__(self) -> None:
         self.until: dict[str, float] = {}  # node → the end of its silence
@@ -142,13 +142,13 @@ def attempts(history: History) -> Iterator[tuple[SendAttempted, Choice]]:
 @clause(
     "P-Q-1",
     "A producer uses the writable queues of a topic in turn. After a failed attempt, it sends the message to another broker, if there is "
-    "one that it does not know to be unreachable (or slow, if the producer has the option avoid_slow). The check of this clause judges "
-    "that each queue is writable, and which broker gets a retry. A separate test of the queue selection checks that the queues are used "
-    "in turn. Exception: a producer need not change the queue or the broker if the application has chosen the queue, directly or with a "
-    "sharding key. Exception: a producer need not change the queue or the broker if it is configured to retry in the same broker group "
-    "(retry_in_group, P-ONCE-3). Exception: a producer need not change the broker group if it repeats a failed attempt at the next master "
-    "of that broker group. Exception: after a failed attempt, a producer makes no further attempt if the broker's refusal is final, or if "
-    "the send has used up its tries or its time (P-Q-4).",
+    "one that it does not know to be unreachable (or slow, if the producer has the option avoid_slow). The tests of this promise verify "
+    "that each queue that the producer chooses is writable, and that each retry goes to a broker that this rule allows. A separate test "
+    "of the queue selection checks that the queues are used in turn. Exception: a producer need not change the queue or the broker if "
+    "the application has chosen the queue, directly or with a sharding key. Exception: a producer need not change the queue or the "
+    "broker if it is configured to retry in the same broker group (retry_in_group, P-ONCE-3). Exception: a producer need not change the "
+    "broker group if it repeats a failed attempt at the next master of that broker group. Exception: after a failed attempt, a producer "
+    "makes no further attempt if the broker's refusal is final, or if the send has used up its tries or its time (P-Q-4).",
     source=OTHERS,
     mutants=("stays_with_the_failed", "queue_beyond_writable"),
     visible="client",
@@ -183,10 +183,11 @@ def bad_ones_wait(history: History) -> Witnesses:
     "P-Q-3",
     "If one master is stopped or killed, and the master of another broker group with queues of the topic is running, the producer's send "
     "ends without an error, provided that the application does not choose the queue. Exception: a send may fail if, during the send, any "
-    "node is paused, or has a fault of a link or a disk. Exception: a send may fail while any master is silent, which means that its "
-    "machine has failed, or that it has stopped within 35 s after its return from such a failure. A master counts as silent until it "
-    "starts again, and for at most 160 s. Exception: if a producer is configured to retry in the same broker group (retry_in_group, "
-    "P-ONCE-3), its send may end with an unknown outcome: the producer cannot tell whether the message is stored.",
+    "node is paused, or has a fault of a link or a disk. Exception: a send may fail while any master is silent, which means that "
+    "producers may not know that their connections to it are dead. That is so if the master's machine has failed. It is also so if the "
+    "master has started again after such a failure, and its process stops within 35 s, before the producers' next heartbeat. A master "
+    "counts as silent until it starts again, and for at most 160 s. Exception: if a producer is configured to retry in the same broker "
+    "group (retry_in_group, P-ONCE-3), its send may end with an unknown outcome: the producer cannot tell whether the message is stored.",
     source=OTHERS,
     kind="eventually",
     modes=("masters",),
@@ -221,12 +222,13 @@ def sends_get_through(history: History) -> Witnesses:
 
 @clause(
     "P-Q-4",
-    "Without the option retry_in_group, trmq's producer tries a send until the message is stored, a broker gives a final refusal (one "
-    "that no retry can change), the producer has made one try more than its option retries says, or the timeout ends. With the option "
-    "retry_not_ok, only SEND_OK counts as stored. If the application chose the queue, the send has one try, or two tries if that queue "
-    "was removed. A try does not count if it failed because of a change of master, a rate limit, or a static topic's queue that has moved "
-    "to another broker group. The producer divides the send's remaining time equally among the remaining tries, and a try may use only "
-    "its own share to connect. The producer reports the outcome as unknown if and only if a failed try may have stored the message.",
+    "By default (without the option retry_in_group, which keeps retries at one broker group), trmq's producer tries a send until the "
+    "message is stored, a broker gives a final refusal (one that no retry can change), the producer has made one try more than its "
+    "option retries says, or the timeout ends. With the option retry_not_ok, only SEND_OK counts as stored. If the application chose the "
+    "queue, the send has one try, or two tries if that queue was removed. A try does not count if it failed because of a change of "
+    "master, a rate limit, or a static topic's queue that has moved to another broker group. The producer divides the send's remaining "
+    "time equally among the remaining tries, and a try may use only its own share to connect. The producer reports the outcome as "
+    "unknown if and only if a failed try may have stored the message.",
     source="org.apache.rocketmq.client.impl.producer.DefaultMQProducerImpl",
     mutants=("a_rate_limit_uses_up_a_try",),
     upstream="each try of a send counts against the limit of retries",
@@ -251,14 +253,16 @@ def a_send_has_its_tries(history: History) -> Witnesses:
 
 @clause(
     "P-Q-5",
-    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be slow. "
-    "If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that this "
-    "send has already tried. A broker that was tried counts as untried if it answers while all other brokers are silent. The check of "
-    "this clause judges the order of preference, given what the producer knows about each broker. Separate tests of sends to silent "
-    "masters check when a tried broker counts as untried. Exception: the producer's order of preference among brokers does not apply if "
-    "the application has chosen the queue. Exception: the producer's order of preference among brokers does not apply to a repeated try "
-    "that waits for the next master of its broker group, or to a retry with the option retry_in_group. Exception: the producer's order of "
-    "preference among brokers does not apply if the client's send window (its limit of sends in flight) for the chosen broker is full.",
+    "For each try of a send, trmq's producer chooses a broker that this send has not tried, that is up, and that is not known to be "
+    "slow. If there is no such broker, the producer's next choice is a slow broker, then a broker that is down, and last a broker that "
+    "this send has already tried. A broker that this send has tried counts as untried again if the producer can still reach it, while "
+    "all other brokers are silent at that moment (they neither answer nor refuse connections). The tests of this promise verify the "
+    "order of preference, given what the producer knows about each broker. Separate tests of sends to silent masters check when a tried "
+    "broker counts as untried. Exception: the producer's order of preference among brokers does not apply if the application has chosen "
+    "the queue. Exception: the producer's order of preference among brokers does not apply to a retry that stays at the same broker "
+    "group, either to wait for that group's next master, or because the producer has the option retry_in_group (which keeps a send with "
+    "an unknown outcome at its broker group). Exception: the producer's order of preference among brokers does not apply if the client's "
+    "send window (its limit of sends in flight) for the chosen broker is full.",
     source="org.apache.rocketmq.client.latency.MQFaultStrategy",
     mutants=("a_timeout_is_forgotten",),
     upstream="avoids only the broker that failed last",

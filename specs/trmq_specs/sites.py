@@ -7,15 +7,16 @@ voters. A *planned* switch needs a running master. A *forced* switch (`trmq ha s
 *generation*. The generation is a number that is stored in the high part of each later epoch number. After a forced switch, an operator runs
 `trmq ha resend`, which sends the messages that only the old brokers have to the new master.
 
-A broker group is *settled* when all its brokers run and have the same list of voters, the same generation and the same log, one broker is
-the master, and no switch (a change of the voters with `trmq ha switch`) is unfinished. Apart from forced switches, the clauses of this page
-require that the group survives its faults. The page `elections` lists the faults that a group survives.
+A broker group is *settled* when all its brokers run and have the same list of voters, the same generation (a number that rises with each
+forced switch) and the same log, one broker is the master, and no switch (a change of the voters with `trmq ha switch`) is unfinished.
+Except for their promises about forced switches, the clauses of this page require that the group survives its faults. The page `elections`
+lists the faults that a group survives.
 
 **Not promised**:
 
 - While a site and its own clients are cut off from the other site, the brokers of the cut-off site may go on acknowledging sends. If an
-  operator then makes the other site's brokers the voters with `trmq ha switch --force`, these messages come back only when an operator runs
-  `trmq ha resend`.
+  operator then makes the other site's brokers the voters with `trmq ha switch --force`, the new master lacks these messages. It gets them
+  only when an operator runs `trmq ha resend`, which copies them from the old brokers.
 - If operators force two switches of the voters (`trmq ha switch --force`), the earlier switch may win, if the operator of the later switch
   reached no server that knew of the earlier switch.
 - If a site is lost in the middle of a planned switch of the voters (`trmq ha switch`), the broker group may have no master. The operator
@@ -224,16 +225,17 @@ def a_planned_switch_finishes(history: History) -> Witnesses:
     "P-SITE-3",
     "After a forced switch (an operator changes the voters without a master, with `trmq ha switch --force`), each acknowledged message "
     "either keeps its queue offset and its log offset, or an operator can bring it back with `trmq ha resend`. That command sends the "
-    "messages that only the old brokers have to the new master. The operator who forces the switch is told the moment from which messages "
-    "may be lost. A message that does not keep these two offsets is not older than that moment, and `trmq ha resend` brings it back when "
-    "all old brokers have rejoined. If several switches are forced before the broker group is settled again (it has a master, and all "
-    "brokers have the same voters and log), the earliest of their moments counts. A consumer group gets each message that the new master "
-    "has, if the consumer group returns within fileReservedTime, and before retention has deleted the log beyond the point of the switch. "
-    "Exception: a message need not come back after a forced switch of the voters if retention or a full disk has deleted it, or if every "
-    "data directory that had it is destroyed. Exception: a message need not come back after a forced switch of the voters if `trmq ha "
-    "resend` refuses the message and gives a reason. Exception: messages that are older than the moment that `trmq ha switch --force` "
-    "prints may be lost too, if the command warns that the log of a new voter lacks the oldest messages. If the command cannot determine "
-    "such a moment, it warns that messages of any age may be lost.",
+    "messages that only the old brokers have to the new master. The operator who forces the switch is told the moment from which "
+    "messages may be lost. A message that does not keep these two offsets is not older than that moment, and `trmq ha resend` brings it "
+    "back when all old brokers have rejoined. If several switches are forced before the broker group is settled again (it has a master, "
+    "and all brokers have the same voters and log), the earliest of their moments counts. A consumer group gets each message that the "
+    "new master has, if its consumers resume reading within fileReservedTime after the switch, and before retention has deleted the log "
+    "beyond the point of the switch. Exception: if the new master lacks a message after a forced switch of the voters, `trmq ha resend` "
+    "need not restore that message from the old brokers if retention or a full disk has deleted it, or if every data directory that had "
+    "it is destroyed. Exception: a message that the new master lacks after a forced switch of the voters may stay lost if `trmq ha "
+    "resend`, which restores such messages from the old brokers, refuses the message and gives a reason. Exception: messages that are "
+    "older than the moment that `trmq ha switch --force` prints may be lost too, if the command warns that the log of a new voter lacks "
+    "the oldest messages. If the command cannot determine such a moment, it warns that messages of any age may be lost.",
     source="ref:articles#consuming",
     upstream=NO_SITES,
     kind="eventually",

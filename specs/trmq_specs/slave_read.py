@@ -18,7 +18,8 @@ The clauses of this page are also based on the classes `PullMessageProcessor` an
 - A slave may still lack messages that an ASYNC_MASTER has already acknowledged.
 - A slave may lack the offsets that consumers committed in the last second. So messages may arrive again after a consumer switches to the
   slave.
-- If a consumer's offset is outside a slave's queue, the slave does not correct that offset.
+- If a consumer's offset is outside a slave's queue, the slave normally does not correct that offset (P-SLV-5). The consumer skips nothing:
+  it pulls from the master instead, or gets no messages from that queue while the slave has no master.
 - If a former master returns as a slave, consumers may read the diverged end of its log (records that the new master lacks) until the former
   master has found the new master.
 """
@@ -86,8 +87,9 @@ class Place:
 
 @clause(
     "P-SLV-1",
-    "The records that a slave gives to consumers equal the master's records byte for byte, and the slave never announces more messages "
-    "than it has in its answer to a pull. This is true from the moment at which the slave first connects to a master after its start.",
+    "The records that a slave gives to consumers equal the master's records byte for byte, and the queue's end offset that the slave "
+    "reports in its answer to a pull is never beyond the messages that the slave has stored. This is true from the moment at which the "
+    "slave first connects to a master after its start.",
     source=READ_ONLY,
     mutants=("slave_serves_other_bytes",),
     upstream="broken where the logs differ (P-HA-1)",
@@ -180,9 +182,9 @@ def switching_skips_nothing(history: History) -> Witnesses:
 @clause(
     "P-SLV-5",
     "A slave never corrects a consumer's offset. If a consumer pulls messages that the slave lacks, the slave does not tell it to "
-    "continue at another offset, and the consumer asks the master or waits. Exception: a slave without a master lets a consumer continue "
-    "at the queue's first visible message, if the master had hidden the earlier messages because their topic was purged or its own "
-    "retention time was over.",
+    "continue at another offset, and the consumer pulls from the master instead, or waits if the slave has no master. Exception: a slave "
+    "without a master lets a consumer continue at the queue's first visible message, if the master had hidden the earlier messages "
+    "because their topic was purged or the retention time of that topic was over.",
     source="org.apache.rocketmq.store.DefaultMessageStore#nextOffsetCorrection",
     mutants=("slave_corrects_offsets",),
     modes=PAIRS,
@@ -203,11 +205,11 @@ def slaves_do_not_correct(history: History) -> Witnesses:
     "P-SLV-6",
     "If the master of a broker group in master-slave mode is dead, a consumer gets messages from the slave within 31 s: one refresh of "
     "its route (clients refresh every 30 s) plus 1 s. If the slave has no new messages, its empty answer may take 15 s more. This "
-    "requires that the slave serves pulls (slaveReadEnable, which is on by default), and is neither stopped nor paused during the time "
-    "that the consumer has to switch from the dead master to the slave. This requires also that the consumer has read from the dead "
-    "master's broker group before, and has released no queue's lock in that broker group since that read. Exception: if a master dies "
-    "without closing its connections, Apache's consumers and the proxy may need up to 20 s more to switch to the slave, because the name "
-    "servers list the dead master for that long.",
+    "requires that the slave serves pulls (slaveReadEnable, which is on by default), and is neither stopped nor paused from the master's "
+    "death until the consumer has switched to the slave (31 s, or 46 s for an empty answer). This requires also that the consumer has "
+    "read from the dead master's broker group before, and has released no queue's lock in that broker group since that read. Exception: "
+    "if a master dies without closing its connections, Apache's consumers and the proxy may need up to 20 s more to switch to the slave, "
+    "because the name servers list the dead master for that long.",
     source=SWITCHED,
     kind="eventually",
     mutants=("slave_refuses_pulls",),
@@ -259,13 +261,14 @@ def consumers_go_on(history: History) -> Witnesses:
 
 @clause(
     "P-META-1",
-    "A slave shows each change of its master's metadata (topics, consumer groups, offsets) in its answers to clients shortly after it has "
-    "copied the log that contains the change. The master has 2 s to write the change into its log, and the slave has 2 s to show the "
+    "A slave shows each change of its master's metadata (topics, consumer groups, offsets) in its answers to clients shortly after it "
+    "has copied the log that contains the change. The master has 2 s to write the change into its log, and the slave has 2 s to show the "
     "change after it has copied that part of the log. This is true even if the master has died or the slave has restarted since, as long "
-    "as the slave has that part of the log. If the slave lacks that part, and the master is running, the slave shows the change within 65 "
-    "s after the change or after its own start, whichever is later. The limit of 65 s does not apply if the master or the slave has had a "
-    "fault or a pause by then. Exception: if the master is Apache's broker or runs an earlier release of trmq, its log does not contain "
-    "the changes of its metadata, and the slave can copy these changes only while that master is running.",
+    "as the slave has that part of the log. If the slave lacks that part, and the master is running, the slave shows the change within "
+    "65 s after the change or after its own start, whichever is later. The limit of 65 s does not apply if, at any time before it ends, "
+    "the master or the slave was paused or had a fault of a link, a disk or a clock. A restart of the slave is no such fault. Exception: "
+    "if the master is Apache's broker or runs a release of trmq before 0.4.0, its log does not contain the changes of its metadata, and "
+    "the slave can copy these changes only while that master is running.",
     source=SYNC,
     kind="eventually",
     upstream="broken: a slave only copies the whole metadata at an interval, and only from a running master",

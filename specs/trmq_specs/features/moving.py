@@ -16,8 +16,9 @@ The clauses of this page are based on the description of Apache RocketMQ and its
 - A topic's messages may get out of order if adding or draining a broker group changes the topic's queues while the sends are not paused.
   The option `--ordered pause` of `trmq cluster add` and `trmq cluster drain` pauses the sends.
 - A broadcasting consumer may miss the messages that were sent to a new queue while that consumer was stopped. Other stopped consumers may
-  miss these messages too if two things are true. First, the new queue's broker group was added without `trmq cluster add`. Second, the
-  topic's older broker groups run Apache's brokers, are retired, or belong to another cluster.
+  miss these messages too if two things are true. First, the new queue's broker group was added without `trmq cluster add`. Second, that
+  broker group cannot ask the broker groups that had the topic before since when the consumers read it, because these run Apache's brokers,
+  were removed with `trmq ha retire`, or belong to another cluster.
 - A drain (`trmq cluster drain`) does not move messages that were already consumed. These messages stay in the drained broker group.
 """
 
@@ -143,9 +144,10 @@ class Debts:
 @clause(
     "P-MOV-1",
     "When an operator's command `trmq cluster add` has finished adding a broker group, each consumer group of a topic has a committed "
-    "offset in each new queue of that topic. For a consumer group that was not running, this offset is the beginning of the queue. "
-    "Exception: `trmq cluster add` need not create an offset for a consumer group that has no committed offset in the topic yet, such as a "
-    "broadcasting group. Exception: `trmq cluster add` creates no offset in a queue that already has messages.",
+    "offset in each new queue of that topic. For a consumer group that had no running consumer during the command, this offset is the "
+    "beginning of the queue. A running group may already have moved on from there. Exception: `trmq cluster add` need not create an "
+    "offset for a consumer group that has no committed offset in the topic yet, such as a broadcasting group. Exception: `trmq cluster "
+    "add` creates no offset in a queue that already has messages.",
     source=STARTS,
     modes=FEATURE_MODES,
     mutants=("add_gives_no_offsets",),
@@ -190,9 +192,10 @@ def nothing_stays_behind(history: History) -> Witnesses:
 @clause(
     "P-MOV-3",
     "No broker refuses a send because an operator adds a broker group (`trmq cluster add`), drains a broker group (`trmq cluster drain`) "
-    "or undoes a drain (`trmq cluster drain --undo`), except a send to a topic that the command has paused (`--ordered pause`). This also "
-    "holds for a producer whose cached route is 30 s old. The check of this clause looks only for the refusal NO_PERMISSION, with which a "
-    "broker refuses sends to a read-only topic. The check accepts other errors, because the faults of the same test run cause errors too.",
+    "or undoes a drain (`trmq cluster drain --undo`), except a send to a topic that the command has paused (`--ordered pause`). This "
+    "also holds for a producer whose cached route is 30 s old. The tests of this promise look only for the refusal NO_PERMISSION, with "
+    "which a broker refuses sends to a read-only topic. They accept other errors, because the faults of the same test run cause errors "
+    "too.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("drain_refuses_sends_at_once",),
@@ -207,10 +210,10 @@ def no_send_is_refused(history: History) -> Witnesses:
 @clause(
     "P-MOV-4",
     "If an operator runs `trmq cluster add` or `trmq cluster drain` with `--ordered pause`, which pauses the sends to ordered topics, an "
-    "orderly consumer finishes a message before it receives the next message with the same sharding key from another queue. The check of "
-    "this clause judges the messages whose send was answered with SEND_OK, from a producer that sends one message at a time. Exception: if "
-    "a broker group has no master and is therefore missing from a producer's route, that producer moves sharding keys to other queues "
-    "without a pause.",
+    "orderly consumer finishes a message before it receives the next message with the same sharding key from another queue. The tests "
+    "verify this promise only for messages whose send was answered with SEND_OK, and that come from a producer that sends one message at "
+    "a time. Exception: if a broker group has no master and is therefore missing from a producer's route, that producer moves sharding "
+    "keys to other queues. Nothing pauses the sends in that case, so messages with the same sharding key may get out of order.",
     source=ROUTES,
     modes=FEATURE_MODES,
     mutants=("a_pause_waits_for_no_consumer",),
@@ -237,10 +240,11 @@ def a_pause_keeps_the_order(history: History) -> Witnesses:
     "P-MOV-5",
     "If a topic gets new queues while a consumer group is stopped, that group later receives the messages stored in the new queues, even "
     "if it is set to start at the last offset (CONSUME_FROM_LAST_OFFSET). This also holds for new queues in another broker group. A new "
-    "consumer group with that setting is treated differently: if there is no fault, its push consumer receives none of the stored messages "
-    "of a queue whose first message is already deleted. Exception: a stopped consumer group may skip the messages of a new broker group "
-    "that was added without `trmq cluster add`, if that broker group cannot ask the topic's older broker groups about the consumer group. "
-    "That is so, for example, if these run Apache's brokers, are retired, or belong to another cluster. Exception: a stopped broadcasting "
+    "consumer group with that setting is treated differently: if there is no fault, its push consumer receives none of the stored "
+    "messages of a queue whose first message is already deleted. Exception: if a broker group was added without `trmq cluster add` while "
+    "a consumer group was stopped, that consumer group may skip the new broker group's messages when it starts again. That can happen if "
+    "the new broker group cannot ask the topic's older broker groups since when the consumer group reads the topic: for example, if "
+    "these run Apache's brokers, were removed with `trmq ha retire`, or belong to another cluster. Exception: a stopped broadcasting "
     "consumer may skip the messages in new queues.",
     source=STARTS,
     kind="eventually",

@@ -9,7 +9,8 @@ While a broker group in master-slave mode (without elections) has no master, a s
 not orderly, unless the slave has `slaveReadEnable=false`.
 
 The master of a broker group without elections confirms the acks of popped messages even while its disk is full, so that its consumers can
-continue. The master writes these acks to the disk when there is free space again.
+continue. The master writes these acks to the disk when there is free space again. If it stops before that, the acks may be lost, and their
+messages delivered again (P-POP-3).
 
 The clauses of this page are based on the classes `PopMessageProcessor` and `AckMessageProcessor` in Apache RocketMQ's source code, and on
 the description of Apache RocketMQ in ref:features#3.
@@ -20,13 +21,13 @@ the description of Apache RocketMQ in ref:features#3.
   be counted.
 - The ack of a popped message may be lost if the broker has not confirmed it, or if a master without elections could not write it because
   its disk was full.
-- If a slave has confirmed the ack of a popped message, the ack is not final: the message may be delivered again. A slave also may not know
-  of all acks and all delivery attempts.
+- If a consumer sends the ack of a popped message to a slave, and the slave itself answers with success, the ack is not final: the message
+  may be delivered again. A slave also may not know of all acks and all delivery attempts.
 - An ack is not final if a gRPC simple consumer of an orderly consumer group sends it before the ack of an earlier message of the same
   queue. As in Apache RocketMQ, the ack of the later message takes effect only together with the ack of the earlier message. If the broker
   delivers the earlier message again, it also delivers the messages after it again.
 - After a crash or a failover, a popped message may become a dead letter more than once. The master avoids a second dead letter only if it
-  finds the first dead letter with a short search in the key index.
+  finds the first dead letter in the key index, of which it searches only a limited part.
 - A consumer group that is not orderly may receive messages in any order.
 """
 
@@ -274,10 +275,11 @@ def a_confirmed_ack_is_final(history: History) -> Witnesses:
     "P-POP-4",
     "A consumer group that is not orderly receives a popped message again at most as often as the group's setting retryMaxTimes allows, "
     "counting the earlier deliveries that the master knows of. In every consumer group, orderly or not, the retry count of a delivered "
-    "message includes these known earlier deliveries. A message that becomes a dead letter is stored as a dead letter only once. This also "
-    "holds if the master dies just after it has stored the dead letter, provided that the next master finds that dead letter with a short "
-    "search in the key index. Exception: a delivery does not count for retryMaxTimes or for the retry count if the consumer gives the "
-    "message back as not attempted (a change of the invisible time with the flag `suspend`).",
+    "message includes these known earlier deliveries. A message that becomes a dead letter is stored as a dead letter only once. If the "
+    "master dies just after it has stored the dead letter, the next master looks for that dead letter in the key index, and stores no "
+    "second one if it finds the first. That search reads only a limited part of the index, so it can miss the dead letter. Exception: a "
+    "delivery does not count for retryMaxTimes or for the retry count if the consumer gives the message back as not attempted (a change "
+    "of the invisible time with the flag `suspend`).",
     source=POP,
     mutants=("attempts_have_no_limit",),
     upstream="does not limit the number of deliveries",
@@ -297,11 +299,11 @@ def attempts_are_limited(history: History) -> Witnesses:
 
 @clause(
     "P-POP-5",
-    "An orderly consumer group that consumes by pop receives a message only after it has processed all earlier messages of the same queue. "
-    "Earlier messages that have become dead letters of that group do not count. The check of this clause knows only the earlier messages "
-    "whose send was answered with SEND_OK. The check reads the dead letters at the end of the test run, so it does not judge when a "
-    "message became a dead letter. Exception: an orderly consumer that asks for several messages in one pop request may receive several "
-    "consecutive messages of a queue together, in their order.",
+    "An orderly consumer group that consumes by pop receives a message only after it has processed all earlier messages of the same "
+    "queue. Earlier messages that have become dead letters of that group do not count. The tests verify this order only for earlier "
+    "messages whose send was answered with SEND_OK, because they cannot know whether other messages were stored. The tests read the dead "
+    "letters at the end of their run, so they do not verify when a message became a dead letter. Exception: an orderly consumer that "
+    "asks for several messages in one pop request may receive several consecutive messages of a queue together, in their order.",
     source="ref:features#3.4",
     mutants=("an_orderly_queue_is_never_locked",),
     modes=FEATURE_MODES,
@@ -318,10 +320,11 @@ def orderly_pops_keep_the_order(history: History) -> Witnesses:
 @clause(
     "P-POP-6",
     "If the master of a broker group in master-slave mode (without elections) is killed, its slave serves pop requests while that master "
-    "is down. A consumer group that is not orderly receives its messages from the slave within 10 s. The check of this clause judges a "
-    "consumer group that starts after the kill, and the messages that the slave had copied before the kill. Exception: the slave need not "
-    "serve a consumer group's pops if the group would have to start at the slave's first message, and retention has deleted older messages "
-    "that the master may still have. Exception: a slave with slaveReadEnable=false serves no pop requests.",
+    "is down. A consumer group that is not orderly receives its messages from the slave within 10 s. The tests verify this promise for a "
+    "consumer group that starts after the kill, and for the messages that the slave had copied before the kill. Exception: the slave "
+    "need not serve a consumer group's pops if the group would start at the oldest message that the slave has (as a new group that reads "
+    "from the beginning does), and the slave's retention has deleted older messages that the master may still have. Exception: a slave "
+    "with slaveReadEnable=false serves no pop requests.",
     source=POP,
     kind="eventually",
     mutants=("a_slave_serves_no_pops",),
@@ -368,11 +371,12 @@ def visible_since(jobs: Jobs, wait: JobsAwaited, sent: JobSent) -> float | None:
     "P-POP-7",
     "If there is no fault, the broker answers a waiting pop request within half a second after a message has become visible. A message "
     "becomes visible when it is sent, when its invisible time (the period for which the broker hides a popped message) ends, or when an "
-    "orderly consumer group acks the message before it. After that half second, no pop request that asks for this message gets an empty "
-    "answer. Here, a change or a restart of the master counts as a fault only if it loses records, or if it happens within 0.1 s of a pop. "
-    "In master-slave mode (without elections), the first 2 s of a master that has a slave also count as a fault. Exception: a pop request "
-    "may wait for longer if an operator has limited the rate of its consumer group (`trmq group limit`) or paused the group (`trmq group "
-    "pause`), or if the group or the broker has reached a limit for popped messages without an ack.",
+    "orderly consumer group acks the preceding message of the same queue. After that half second, no pop request that asks for this "
+    "message gets an empty answer. Here, a change or a restart of the master counts as a fault only if it loses records, or if it "
+    "happens within 0.1 s of a pop. In master-slave mode (without elections), the first 2 s after a broker starts to serve as the master "
+    "also count as a fault, if that master has a slave. Exception: a pop request may wait for longer if an operator has limited the rate "
+    "of its consumer group (`trmq group limit`) or paused the group (`trmq group pause`), or if the group or the broker has reached a "
+    "limit for popped messages without an ack.",
     source=POP,
     mutants=("a_visible_message_wakes_no_pop",),
     upstream="not compared",

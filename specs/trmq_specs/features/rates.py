@@ -5,16 +5,17 @@ An operator can limit how many messages per second a consumer group receives (`t
 consumer of a limited or paused consumer group waits for its messages, and gets no error. If a send exceeds a topic's limit, the broker
 refuses the send and does not store the message.
 
-Apache RocketMQ has neither these rate limits nor a pause of a consumer group. A limited or paused consumer waits in the same way as in
-Apache's long polling, which is described in ref:client#4, and in ref:features#3.5.
+Apache RocketMQ has nothing like trmq's rate limits for a consumer group or a topic, or its pause of a consumer group. A limited or paused
+consumer waits in the same way as in Apache's long polling, which is described in ref:client#4, and in ref:features#3.5.
 
 **Not promised**:
 
 - A rate limit does not set the rate at which the application's message handlers run. A consumer still processes the messages that it has
   already fetched.
 - A consumer group may exceed its rate limit while some of its consumers read from the master and others from a slave, if that slave cannot
-  reach the master, or if one of these brokers is Apache's or runs trmq 0.4.0. A consumer group may also exceed a limit that is so low
-  that one message from each of these brokers uses up more than five seconds of the limit.
+  reach the master, or if one of these brokers is Apache's or runs trmq 0.4.0. With any brokers, a consumer group that reads from both the
+  master and slaves may also exceed a very low limit: one that allows fewer messages in five seconds than the number of brokers from which
+  the group reads.
 - A slave may not know the rate limits of the consumer groups before it has copied the list of consumer groups from its master.
 """
 
@@ -122,14 +123,15 @@ def received(history: History) -> Iterator[LimitedReceived]:
 @clause(
     "P-RATE-1",
     "A consumer group with a rate limit (set with `trmq group limit`) receives at most 110% of that rate from one broker group. This "
-    "holds for pull and pop consumption, and also after a restart or a failover. Exception: a consumer group may receive one burst on top "
-    "of its rate limit, with as many messages as the limit allows in 2 s. It may receive one more burst of this size each time a broker "
-    "of the broker group restarts or becomes the master. Exception: a consumer group may later use a part of its rate that it did not use "
-    "before, but only during a fault, for 45 s after a fault, and for 45 s after a broker of the broker group restarts or becomes the "
-    "master. Exception: a consumer group may exceed its rate limit while some of its consumers read from the master and others from a "
-    "slave, in three cases: that slave cannot reach the master; one of these brokers is Apache's or runs trmq 0.4.0; or one message from "
-    "each of these brokers uses up more than five seconds of the limit. Exception: a slave applies a consumer group's rate limit only "
-    "after it has copied that limit from its master, and a slave that is Apache's broker applies no limit.",
+    "holds for pull and pop consumption, and also after a restart or a failover. Exception: a consumer group may receive one burst on "
+    "top of its rate limit, with as many messages as the limit allows in 2 s. It may receive one more burst of this size each time a "
+    "broker of the broker group restarts or becomes the master. Exception: a consumer group may exceed its limit by as many messages as "
+    "it had stayed below the limit earlier, but only during a fault, for 45 s after a fault, and for 45 s after a broker of the broker "
+    "group restarts or becomes the master. Exception: a consumer group may exceed its rate limit while some of its consumers read from "
+    "the master and others from a slave, in three cases: that slave cannot reach the master; one of these brokers is Apache's or runs "
+    "trmq 0.4.0; or the limit allows fewer messages in five seconds than the number of brokers from which the group reads. Exception: a "
+    "slave applies a consumer group's rate limit only after it has copied that limit from its master, and a slave that is Apache's "
+    "broker applies no limit.",
     source=SOURCE,
     mutants=("a_start_forgets_the_limits",),
     upstream="has no rate limits for a topic or a consumer group",
@@ -165,11 +167,11 @@ def nothing_while_paused(history: History) -> Witnesses:
     "A broker group accepts no send to a topic with a rate limit (set with `trmq topic limit`) while the topic's sends at that broker "
     "group exceed 110% of that rate. Each message of a batch counts. Exception: a topic may accept a burst on top of its rate limit, and "
     "another burst each time a broker of the broker group restarts or becomes the master. During a fault, and shortly after a fault, a "
-    "restart or a failover, the topic may also use a part of its rate that it did not use before. P-RATE-1 gives the sizes and times. "
-    "Exception: after a batch with more messages than the topic's rate limit allows in one second, the broker still accepts single "
-    "messages at half the rate until enough time has passed to make up for the batch. These single messages count against the limit too, "
-    "and so extend that time. Exception: a topic's rate limit does not apply to replies in request-reply, to sends to a retry topic, or "
-    "to the messages that a drain of a broker group moves.",
+    "restart or a failover, the topic may also exceed its limit by as many messages as it had stayed below the limit earlier. P-RATE-1 "
+    "gives the sizes and times. Exception: after a batch with more messages than the topic's rate limit allows in one second, the broker "
+    "still accepts single messages at half the rate until enough time has passed to make up for the batch. These single messages count "
+    "against the limit too, and so extend that time. Exception: a topic's rate limit does not apply to replies in request-reply, to "
+    "sends to a retry topic, or to the messages that a drain of a broker group moves.",
     source=SOURCE,
     mutants=("a_batch_counts_as_one",),
     upstream="has no rate limits for a topic or a consumer group",
@@ -192,8 +194,8 @@ def sends_within_the_rate(history: History) -> Witnesses:
 
 @clause(
     "P-RATE-4",
-    "A consumer group that has a rate limit and a backlog receives at least 90% of that rate, once the faults have ended and the consumer "
-    "group is not paused any more.",
+    "A consumer group that has a rate limit and a backlog receives at least 90% of that rate, while the cluster has no fault (such as a "
+    "crash or a cut network link), and no operator has paused the group with `trmq group pause`.",
     source=SOURCE,
     kind="eventually",
     mutants=("a_turn_waits_for_the_deadline",),

@@ -13,8 +13,8 @@ The clauses of this page are based on the description of Apache RocketMQ's sched
 
 **Not promised**:
 
-- If a scheduled message waits during a power loss, and most wall clocks of its broker group are wrong, the message may be delivered at a
-  wrong time.
+- If a scheduled message waits while any machine of its broker group loses power, and most wall clocks of its broker group are wrong, the
+  message may be delivered at a wrong time.
 - The broker may answer a recall (the cancellation of a scheduled message) with success even if the recalled message never existed.
 - trmq promises no order between scheduled messages and other messages.
 """
@@ -141,12 +141,13 @@ def replay(history: History) -> Iterator[tuple[object, Timers]]:
 
 @clause(
     "P-TMR-1",
-    "No consumer receives a scheduled message before its delivery time. Exception: a scheduled message may arrive early if two things are "
-    "true. First, while the message waited, the master changed or restarted and a machine of the broker group rebooted. Second, most wall "
-    "clocks of that broker group were wrong, either in the 35 s up to the send, or after that reboot and before the group had run for 125 "
-    "s without a fault. Exception: a scheduled message may arrive early if its broker group has only one broker, and that broker's wall "
-    "clock was set while the message waited, or in the 35 s before the send. Exception: a new broker group of two brokers starts with the "
-    "time of its master's wall clock. If that clock is ahead, a scheduled message may arrive early.",
+    "No consumer receives a scheduled message before its delivery time. Exception: a scheduled message may arrive early if two things "
+    "are true. First, while the message waited, a machine of the broker group rebooted, and there was also a change or a restart of the "
+    "master. Second, most wall clocks of that broker group were wrong at some moment in one of two periods: the 35 s up to the send, or "
+    "the time from that reboot until the group had next run for 125 s without a fault. Exception: a scheduled message may arrive early "
+    "if its broker group has only one broker, and that broker's wall clock was set while the message waited, or in the 35 s before the "
+    "send. Exception: a new broker group of two brokers starts with the time of its master's wall clock. If that clock is ahead, a "
+    "scheduled message may arrive early.",
     source=DELIVERY,
     modes=FEATURE_MODES,
     mutants=("timer_is_due_in_its_slot", "timer_follows_the_wall_clock"),
@@ -163,9 +164,9 @@ def never_early(history: History) -> Witnesses:
 
 @clause(
     "P-TMR-2",
-    "If there are no faults, a waiting consumer receives a scheduled message within half a second after its delivery time. Exception: the "
-    "delivery of a scheduled message may take one second more if the message was sent within 95 s after most wall clocks of a broker "
-    "group were wrong.",
+    "If there are no faults, a waiting consumer receives a scheduled message within half a second after its delivery time. Exception: "
+    "the delivery of a scheduled message may take one second more if most wall clocks of a broker group were wrong at any moment in the "
+    "95 s up to the message's send.",
     source=DELIVERY,
     kind="eventually",
     modes=FEATURE_MODES,

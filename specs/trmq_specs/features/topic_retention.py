@@ -17,8 +17,8 @@ RocketMQ in ref:features#6. Apache's broker applies `reserve.time` only in its t
   messages at intervals of five minutes to an hour, and when the topic's rule changes.
 - A slave may still serve expired or purged messages until it has learned that its master hides them. An old master that does not know that
   it has been replaced may still serve them too.
-- A slave that is Apache's broker, or runs an earlier release of trmq, follows neither a topic's retention rule nor a purge. It still serves
-  the expired or purged messages.
+- A slave that is Apache's broker, or runs a release of trmq before 0.2.0, follows neither a topic's retention rule nor a purge. It still
+  serves the expired or purged messages.
 - If an operator runs `trmq topic purge`, and the broker does not answer with success, the topic's messages may or may not be hidden.
 """
 
@@ -107,7 +107,8 @@ class TopicListed(FeatureEvent):
 
 
 class Shelf:
-    """Model: the acknowledged messages, and the facts that allow a broker to remove a message: rules, reads and purges."""
+    """Model: the acknowledged messages, and the facts that allow a broker to remove a message: its topic's retention rule, whether the
+    consumer group that this rule names has read it, and purges of the topic."""
 
     def __init__(self) -> None:
         self.sent: list[KeptSent] = []
@@ -169,9 +170,10 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
     "P-KEEP-1",
     "As long as the disk is not so full that the broker must delete its oldest files (P-CLEAN-3), a message stays readable until the "
     "consumer groups in its topic's attribute reserve.until.read have read it, unless an operator purges the topic (`trmq topic purge`). "
-    "Exception: after a fault, a broker may leave a message out of its answers until the broker group has settled (all its brokers are "
-    "back, and it has had no fault for the topic's retention time). Even during that time, the first offset that the broker reports for "
-    "the queue is not beyond the message.",
+    "Exception: after a fault, a broker may leave a message that its topic's retention rule still keeps out of its answers to pulls and "
+    "queries, but only until the broker group has settled (all its brokers are back, and it has had no fault for the topic's retention "
+    "time). The broker never reports that message as deleted: the first offset that it reports for the queue is not beyond the message, "
+    "so a consumer can still ask for the message later.",
     source=ATTRIBUTES,
     mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
     upstream="has no topic attribute reserve.until.read",
@@ -188,10 +190,11 @@ def unread_is_kept(history: History) -> Witnesses:
 @clause(
     "P-KEEP-2",
     "As long as the disk is not so full that the broker must delete its oldest files (P-CLEAN-3), a message stays readable for its "
-    "topic's retention time (the attribute reserve.time), unless an operator purges the topic (`trmq topic purge`). A purge can hide only "
-    "the messages whose send began before the purge ended. Exception: after a fault, a broker may leave a message out of its answers "
-    "until the broker group has settled (all its brokers are back, and it has had no fault for the topic's retention time). Even during "
-    "that time, the first offset that the broker reports for the queue is not beyond the message.",
+    "topic's retention time (the attribute reserve.time), unless an operator purges the topic (`trmq topic purge`). A purge can hide "
+    "only the messages whose send began before the purge ended. Exception: after a fault, a broker may leave a message that its topic's "
+    "retention rule still keeps out of its answers to pulls and queries, but only until the broker group has settled (all its brokers "
+    "are back, and it has had no fault for the topic's retention time). The broker never reports that message as deleted: the first "
+    "offset that it reports for the queue is not beyond the message, so a consumer can still ask for the message later.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
     upstream="has a retention time for one topic only with the tiered store",
@@ -228,10 +231,10 @@ def purged_is_gone(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-4",
-    "If a message has expired (the broker has hidden it because its topic's retention time was over) while no broker of its broker group "
-    "was missing, the message is never delivered again. This also holds for a slave, and after a failover. Exception: if the master had "
-    "deleted an expired message's commit log file before the topic got its first retention rule, a slave may still return the message "
-    "until it deletes its own copy of that file.",
+    "If a message has expired (the broker has hidden it because its topic's retention time was over) at a moment when all brokers of its "
+    "broker group were running and in sync, the message is never delivered again. This also holds for a slave, and after a failover. "
+    "Exception: if the master had deleted an expired message's commit log file before the topic got its first retention rule, a slave "
+    "may still return the message until it deletes its own copy of that file.",
     source=ATTRIBUTES,
     mutants=("a_slave_ignores_an_expiry",),
     upstream="has a retention time for one topic only with the tiered store",
@@ -252,10 +255,11 @@ def expired_is_gone(history: History) -> Witnesses:
     "P-KEEP-5",
     "Ten seconds (the default of cleanResourceInterval) after an operator gives a topic its own retention time with `trmq topic create "
     "--keep`, the brokers hide the topic's messages that were already older than that retention time. This holds if the topic lists no "
-    "consumer groups in reserve.until.read, and no broker of the broker group is missing. After a clock is set back, the store times of "
-    "new messages stop advancing for a while. So a message may count as one minute younger than it is, if most wall clocks of its broker "
-    "group were wrong in the 95 s up to its send. Exception: a slave may still return a message that is older than its topic's retention "
-    "time, if the master had deleted the message's commit log file before the topic got its first retention rule (P-KEEP-4).",
+    "consumer groups in reserve.until.read, and all brokers of the broker group are running and in sync. A message's age counts from its "
+    "store time. Store times never go backwards, so after a clock is set back, they stay ahead of the clock for a while. So a message "
+    "may count as one minute younger than it is, if most wall clocks of its broker group were wrong (ahead or behind) at any moment in "
+    "the 95 s up to its send. Exception: a slave may still return a message that is older than its topic's retention time, if the master "
+    "had deleted the message's commit log file before the topic got its first retention rule (P-KEEP-4).",
     source=ATTRIBUTES,
     kind="eventually",
     mutants=("a_new_time_waits_for_the_next_step",),

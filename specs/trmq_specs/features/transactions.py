@@ -294,10 +294,11 @@ def delayed_from_the_commit(history: History) -> Witnesses:
     "P-TXN-5",
     "If there is no fault, the broker first checks an open transaction (asks a producer for the outcome) after transactionTimeOut, or "
     "after the waiting time that is set in the message. Further checks follow every transactionCheckInterval, until a producer has "
-    "reported the outcome. No check comes early. A check comes at most one second late; the first check may come up to transactionTimeOut "
-    "later than that. Exception: the broker cannot ask for the outcome of an open transaction while no producer of the transaction's "
-    "producer group is connected. Exception: when the producers connect or the broker restarts, the wait until the broker next asks for "
-    "the outcome of an open transaction may begin again, and may then last at least one transactionCheckInterval.",
+    "reported the outcome. No check comes early. A check comes at most one second late; the first check may come up to "
+    "transactionTimeOut later than that. Exception: the broker cannot ask for the outcome of an open transaction while no producer of "
+    "the transaction's producer group is connected. Exception: when the producers connect or the broker restarts, the broker may start "
+    "again to count the time until it next asks for the outcome of an open transaction. That time is then one transactionCheckInterval "
+    "or, if the broker has not asked yet, the wait for a first check if that is longer.",
     source=SOURCE,
     mutants=("the_first_check_does_not_wait",),
     upstream="not compared",
@@ -317,13 +318,13 @@ def checks_come_at_their_times(history: History) -> Witnesses:
 @clause(
     "P-TXN-6",
     "The broker checks a transaction (asks a producer for the outcome) at most transactionCheckMax times, also across restarts. The "
-    "broker discards the transaction (moves its undelivered message to the topic TRANS_CHECK_MAX_TIME_TOPIC) only after that many checks, "
-    "or when fileReservedTime has passed and the transaction's producers were disconnected. A check that was on its way when the "
-    "producers disconnected counts as a check too. If an operator resumes a discarded transaction with `trmq message resume`, the count "
-    "of its checks begins again. If the producers stay disconnected for fileReservedTime, and also for as long as all checks would take, "
-    "the broker discards the transaction. That discard is late by at most two check intervals plus the wait for a first check. A restart "
-    "of the broker may begin this waiting time again. The tests check this clause only across clean restarts and kills of the broker "
-    "process.",
+    "broker discards the transaction (moves its undelivered message to the topic TRANS_CHECK_MAX_TIME_TOPIC) only after that many "
+    "checks, or when fileReservedTime has passed since the send, and the transaction's producers were disconnected at some time in "
+    "between. A check that was on its way when the producers disconnected counts as a check too. If an operator resumes a discarded "
+    "transaction with `trmq message resume`, the count of its checks begins again. If the producers stay disconnected for the longer of "
+    "two times, fileReservedTime and the time that all checks would take, the broker discards the transaction. That discard is late by "
+    "at most two check intervals plus the wait for a first check. A restart of the broker may begin this waiting time again. The tests "
+    "check this clause only across clean restarts and kills of the broker process.",
     source=SOURCE,
     mutants=("an_absence_discards_at_once",),
     upstream="not compared",

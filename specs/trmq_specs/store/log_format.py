@@ -1,9 +1,10 @@
 """# The commit log and its records
 
 A broker stores messages on disk and answers queries for them (ref:articles#components). The master and the slave each have a commit log
-that consists of data files (ref:articles#pairing), and the master stores a message at once (ref:articles#master-slave). The cited articles
-do not describe the format of the commit log. The format is taken from the classes `CommitLog` and `MessageDecoder` in Apache RocketMQ's
-source code, and from the description of Apache RocketMQ in ref:ha-semantics#C1.
+that consists of data files (ref:articles#pairing), and the master writes each message to its commit log as soon as it receives the message;
+the flush mode decides when the message reaches the disk (ref:articles#master-slave). The cited articles do not describe the format of the
+commit log. The format is taken from the classes `CommitLog` and `MessageDecoder` in Apache RocketMQ's source code, and from the description
+of Apache RocketMQ in ref:ha-semantics#C1.
 
 A broker appends all messages to one commit log, which is divided into *segments*: files of equal size. Each message is one *record* of the
 commit log. A record contains its size, its log offset (its position in the commit log, which Apache calls the physical offset), its queue

@@ -227,9 +227,10 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
     "from another broker or a backup, or an operator has given the record up with `trmq store give-up`. If the damaged record was not "
     "proven durable, the message store opens, and its commit log ends directly before that record. Exception: the message store opens in "
     "spite of a damaged record that the broker does not read at startup. After a crash, the broker usually reads only the end of its "
-    "commit log (P-REC-14), and after a clean shutdown usually nothing of it. The broker finds such damage later, and does not deliver "
-    "that record either. Exception: if a broker finds a damaged record at startup, and the master of its broker group lacks that record "
-    "or has already deleted it, the broker removes that part of its own commit log, and then opens its message store.",
+    "commit log (P-REC-14), and after a clean shutdown usually nothing of it. The broker finds such damage when it later reads the "
+    "record, and never delivers the damaged record. Exception: if a broker finds a damaged record at startup, and the master of its "
+    "broker group lacks that record or has already deleted it, the broker removes that part of its own commit log, and then opens its "
+    "message store.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
     upstream="broken for a record's header and properties, because only the body has a CRC; Apache's broker also starts in spite of the "
@@ -469,16 +470,17 @@ def crashes_are_known(history: History) -> Witnesses:
 
 @clause(
     "P-REC-14",
-    "If the disk is fast, the broker writes its indexes to the disk (a write-back) whenever the commit log has grown by a set amount (64 "
-    "MiB), and at the latest after a set interval (5 s). So after a crash, the broker reads less than that amount of the commit log again "
-    "at startup, and nothing if it had been idle for longer than that interval. After such an idle time, the checkpoint file in Apache's "
-    "format contains the store time of the last record. The check of this clause looks at the message store only after a flush and at "
-    "least 0.1 s without a send, so that a write-back has had time to end. Exception: after the broker has truncated its commit log, it "
-    "may wait for the whole interval (5 s) before it next writes its indexes to the disk, even if the log has grown by 64 MiB. Exception: "
-    "if writing the indexes to the disk (a write-back) was slow, the broker may postpone the next write-back by up to 30 s, in proportion "
-    "to the duration of the slow one, or by ten times that duration if that is longer. With the interval of 5 s, this begins when a "
-    "write-back takes 25 ms. Exception: if index files are missing or damaged, the broker reads more of the commit log at startup, to "
-    "build them again.",
+    "If the disk is fast (it writes the indexes within 25 ms; a slower disk causes longer pauses), the broker writes its indexes to the "
+    "disk (a write-back) whenever the commit log has grown by a set amount (64 MiB), and at the latest after a set interval (5 s). So "
+    "after a crash, the broker reads less than that amount of the commit log again at startup, and nothing if it had been idle for "
+    "longer than that interval. After such an idle time, the checkpoint file in Apache's format contains the store time of the last "
+    "record. The tests of this promise look at the message store only after a flush and at least 0.1 s without a send, so that a "
+    "write-back has had time to end. Exception: after the broker has truncated its commit log, it may wait for the whole interval (5 s) "
+    "before it next writes its indexes to the disk, even if the log has grown by 64 MiB. Exception: after the broker has written its "
+    "indexes to the disk (a write-back), it may pause before the next write-back. The pause is the longer of two times: 200 times the "
+    "write-back's duration but at most 30 s, and ten times the write-back's duration. So the pause exceeds the usual interval of 5 s if "
+    "a write-back takes more than 25 ms. Exception: if index files are missing or damaged, the broker reads more of the commit log at "
+    "startup, to build them again.",
     source="ref:store#5",
     kind="eventually",
     mutants=("the_write_back_ignores_the_amount",),

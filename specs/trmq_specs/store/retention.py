@@ -10,14 +10,15 @@ If disk usage is above `diskSpaceCleanForciblyRatio`, the broker deletes the old
 expire, because it is more important that the broker keeps running than that it keeps its oldest messages. `cleanFileForciblyEnable=false`
 turns that off. If disk usage is above `diskSpaceWarningLevelRatio`, the broker refuses sends with an error which makes clear that the
 message was not stored, and producers use another broker. Consumers can still read. A slave deletes only the segments that its master has
-deleted, unless its disk is too full for an election (see below). A slave stops copying when its own disk is nearly full. Before a master
-deletes a segment, it copies the scheduled messages that still wait in that segment. The broker logs each deletion of messages that have not
-expired or were not read.
+deleted, with one exception: if for one minute it has had no master and too little free disk space to take part in an election (a new master
+must be able to write), it may delete its oldest segment. A slave stops copying when its own disk is nearly full. Before a master deletes a
+segment, it copies the scheduled messages that still wait in that segment. The broker logs each deletion of messages that have not expired
+or were not read.
 
 Setting the wall clock forward does not make a message older: the broker measures the age of earlier messages by the clock as it was before
 the change, also after a restart. A message ages only while the broker runs, because the broker could measure its own downtime only with the
-wall clock. Unless the disk is too full, the broker keeps data that a slave is about to copy until the slave has copied it, and keeps a
-delayed message until it is delivered.
+wall clock. The broker keeps data that a connected slave is about to copy until the slave has copied it, and keeps a delayed message until
+it is delivered. It may delete both if the disk is too full.
 
 This specification is based on four articles about RocketMQ. The articles do not cover retention; their promises for a message end when
 retention deletes it. This page is based on the classes `CleanCommitLogService` and `CleanConsumeQueueService` in Apache RocketMQ's source
@@ -33,7 +34,7 @@ has not expired."
 - A scheduled message that is not yet due may be deleted if its master refuses sends because of a full disk, and for one minute cannot copy
   the message out of an old segment (a file of the commit log).
 - A slave may delete its oldest segment (file of the commit log) if, for one minute, it has had no master and not enough free disk space to
-  take part in an election.
+  take part in an election. The segment's messages need not have expired. The slave deletes only its own copy of them.
 - An expired message may or may not still be readable.
 - Disk usage may rise above the configured limits.
 """
@@ -101,9 +102,10 @@ def expired(event: RetentionRan, times: list[int]) -> bool:
 @clause(
     "P-CLEAN-1",
     "Retention deletes only whole segments (files of the commit log), oldest first, and never the newest segment. After a deletion, each "
-    "queue begins at its first remaining message. If a consumer pulls from a lower offset, the broker redirects it to that first message. "
-    "Exception: a slave does not redirect a consumer that pulls from below the queue's first message. The consumer asks the master, or "
-    "waits (P-SLV-5).",
+    "queue begins at its first remaining message. If a consumer pulls from a lower offset, the broker redirects it to that first "
+    "message. Exception: if a consumer pulls from a slave at an offset below the queue's first message, the slave does not move the "
+    "consumer forward to that message. If the slave is connected to a master, the consumer pulls from the master instead. Otherwise the "
+    "consumer gets no messages from that queue until a master is back (P-SLV-5 has one exception, for purged or expired messages).",
     source=f"{CLEANING}; {QUEUES}",
     mutants=("deletes_the_last_segment", "newest_go_first", "min_not_moved", "below_the_beginning_is_empty"),
 )
