@@ -16,7 +16,7 @@ A broker uses the first value that it finds for a setting, in this order: a flag
 the last settings of its table, `machines` to `secretKey`, from the environment. If `machines` is set, it also changes the defaults of other
 settings: for example, it switches on Raft mode. The settings that trmq shares with Apache RocketMQ have the same names, and trmq
 [reads Apache's files](differences.md#configuration-files).
-A few limits are [fixed](limits.md).
+Some limits of the servers have no setting, so you cannot change them; [Limits](limits.md) lists them.
 
 The flag `--set KEY=VALUE` sets any setting. `trmq config check FILE` validates a file as the server does at its start.
 `trmq config show FILE` prints the effective values and their sources. `trmq config keys` lists all settings.
