@@ -92,7 +92,10 @@ def _repeat_failed_read(disk: Disk) -> None:
                 file.read_at(*noted[:2])
     except Unreadable as error:
         logger.warning(
-            "%s; the start goes on, but the same error stopped the broker before this start: %s", error, remedy(noted[2] if noted else "")
+            "%s; the start goes on, but the same error stopped the broker before this start, and will stop it again when it reads these "
+            "bytes: %s",
+            error,
+            remedy(noted[2] if noted else ""),
         )
         return
     except (TrmqError, OSError) as error:  # the note alone must not prevent a start

@@ -190,8 +190,8 @@ class StartTimes:
             raise StartUnknown(partial(self._save_provisional, inquiry, queue_id))
         if not inquiry.is_saved.get(queue_id):
             remark = (
-                f"this broker cannot learn whether consumer group {group} is new, so a start now might skip the group's backlog: start "
-                "the brokers and name servers that are down"
+                f"this broker cannot learn whether consumer group {group} is new, so it gives the consumer no start offset yet, which "
+                "might skip the group's backlog: start the brokers and name servers that are down"
             )
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 
@@ -285,7 +285,7 @@ class StartTimes:
         if moved := {queue_id: first for queue_id, first in skipped.items() if queue_id in still and first < at.get(queue_id, math.inf)}:
             logger.warning(
                 "consumer group %s subscribed to topic %s earlier than this broker knew: its offsets in %d queues are moved back to the "
-                "skipped messages",
+                "skipped messages, so the group receives these messages now, and the later ones again",
                 group,
                 topic,
                 len(moved),

@@ -231,7 +231,7 @@ class ClockKeeper(Feature):
         if is_long:
             logger.warning(
                 "this machine's clock says that the broker group was down for %d s: that clock may be wrong, so delayed and scheduled "
-                "messages will count that time %s",
+                "messages may be late: they will count that time as a part of their wait %s",
                 outage_ms // 1000,
                 until,
             )

@@ -65,7 +65,10 @@ async def take_over_pops(store: Store, offsets: OffsetTable, metadata: Metadata,
         moved = await finished(_move_back(store, offsets))
     except UnknownForm as error:
         remedy = f"start Apache's broker, {EXPORT}, stop it, and {forget(FOLDER)}"
-        raise StoreMismatch(f"Apache's broker may have left popped messages without an ack, but {error}: {remedy}") from None
+        raise StoreMismatch(
+            f"Apache's broker may have left popped messages without an ack, but {error}, so this broker refuses to serve, because it "
+            f"might never deliver these messages again: {remedy}"
+        ) from None
     if moved:
         logger.warning(
             "%d consumer offsets were moved back, so that popped messages without an ack (found in the directory %s/ of Apache's broker) "

@@ -289,7 +289,7 @@ class Replay:
                         if record.phy_offset > await self._begins_at(one.place) or self._opens_resends(one, record.phy_offset):
                             self._apply(one, record.phy_offset, record.store_ms)
                 if expected is not None and expected < pull.next_offset:
-                    raise CorruptRecord(f"a record before offset {pull.next_offset} is gone")
+                    raise CorruptRecord(f"a record before queue offset {pull.next_offset} is missing")
                 offset = max(offset + 1, pull.next_offset)
             except UNUSABLE:
                 raise

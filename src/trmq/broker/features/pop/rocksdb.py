@@ -84,7 +84,7 @@ class _Cursor:
     def take(self, size: int) -> bytes:
         self.at += size
         if self.at > len(self.data):
-            raise IndexError("an entry ends too late")
+            raise IndexError("an entry extends beyond the end of its data")
         return self.data[self.at - size : self.at]
 
 
@@ -159,7 +159,7 @@ def _block(file: File, start: int, size: int) -> _Cursor:
     Behind the entries come the restart points, perhaps a hash table, the number of the restart points, and the type of compression.
     """
     if start + size >= file.size:
-        raise UnknownForm("a block ends too late")
+        raise UnknownForm("a block extends beyond the end of the file")
     data = bytes(file.read_at(start, size + 1))
     if data[size]:
         raise UnknownForm("it is compressed")

@@ -133,7 +133,9 @@ class Pops(Feature):
         self.end_head_start()
         if self._loading.may_wait:
             raise WouldBlock(self._loading.wait)
-        raise RemoteProtocolError("this broker does not know at the moment which messages are popped: try again", ResponseCode.SYSTEM_BUSY)
+        raise RemoteProtocolError(
+            "the request is refused, because this broker has not loaded yet which messages are popped: try again", ResponseCode.SYSTEM_BUSY
+        )
 
     def check_offsets(self) -> None:
         """Make sure that a request may move a consumer offset now. Raises like `check` while a journal is read.

@@ -175,8 +175,8 @@ class TimerService(Feature):
         producer_denies_outage = MOVED_FROM not in properties and BORN_AGO_MS_MAX < now_ms - born_ms <= doubt.ms + BORN_AGO_MS_MAX
         if may_lie_ahead and (date_ms < now_ms or producer_denies_outage):
             complaint = (
-                "this broker's clock is ahead of the producer's, and has not been confirmed since a reboot: check the broker's clock, "
-                "and send the scheduled message again"
+                "the scheduled message is refused, because this broker's clock is ahead of the producer's, and has not been confirmed by "
+                "another broker or a time server since a reboot: check the clocks of both machines, and send the scheduled message again"
             )
             raise RemoteProtocolError(complaint, ResponseCode.SERVICE_NOT_AVAILABLE)
 

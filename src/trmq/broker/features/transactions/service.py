@@ -334,7 +334,8 @@ class Transactions(Feature):
         """Open a discarded transaction again, unless it is open. Raises `RemoteProtocolError` if it has committed since."""
         if shows_commit(self._store, discarded):
             raise RemoteProtocolError(
-                "the transaction has ended: it was resumed before, and committed, so it cannot be resumed again",
+                "the transaction has ended: it was resumed before (reopened after the broker had discarded it), and its message was "
+                "committed, so it cannot be resumed again",
                 ResponseCode.TRANSACTION_FAILED,
             )
         if (identity := half.identity(discarded)) not in ledger.copies:
@@ -558,7 +559,11 @@ class Transactions(Feature):
             else:
                 producer = self._act(ledger, message, since)
         except MessageIllegal as error:
-            logger.error("the half message at offset %d is dropped: %s", offset, error)
+            logger.error(
+                "the half message at offset %d is dropped: %s; its transaction is closed, and the message will not be delivered",
+                offset,
+                error,
+            )
             self._close(ledger, 0 if message is None else half.identity(message), offset, State.ENDED)
             producer = None
         await self.broker.commit()

@@ -143,8 +143,8 @@ def _continues(before: DataVersion, now: DataVersion) -> bool:
 
 def _warn(topic: str, first: int, last: int) -> None:
     logger.warning(
-        "the topic configuration of Apache's master hides the messages in the queues %d to %d of topic %s: give the topic %d read queues "
-        "at that master, or make a trmq broker the master",
+        "the topic configuration of Apache's master hides the messages in the queues %d to %d of topic %s from consumers, because it "
+        "lacks these queues: give the topic %d read queues at that master, or make a trmq broker the master",
         first,
         last,
         topic,

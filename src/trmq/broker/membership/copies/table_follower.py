@@ -359,7 +359,7 @@ class TableFollower:
             self._holds[path] = 0
         snapshot = await self._progress.fetch(path, max(self._source.known_end, self._reader.applied_end))
         if snapshot.start < self._reader.applied_end:
-            raise RemoteProtocolError("the master has not finished a deletion that this slave has applied")
+            raise RemoteProtocolError("the master's copy is older than a deletion that this slave has already applied from the log")
         self._holds[path] = snapshot.start
         self.arrival.set()
         await self._source.log_reached(snapshot.end)

@@ -86,7 +86,7 @@ class TableSource:
         """Like `request`, with the timeout for a table. Raises `RemoteProtocolError` unless the code is SUCCESS or `tolerated`."""
         answer = await self.request(code, fields, TABLE_S)
         if answer.code not in (ResponseCode.SUCCESS, tolerated):
-            raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
+            raise RemoteProtocolError(f"the master refused request {code}: {answer.remark} (code {answer.code})")
         return answer
 
     async def request(self, code: int, fields: dict[str, str] | None, timeout_s: float) -> Command:
@@ -100,7 +100,7 @@ class TableSource:
                     return await conn.request(code, fields, timeout=timeout_s)
             finally:
                 self._asking.remove(scope)
-        raise ConnectionLost("this slave does not follow that master any more", definite=True)
+        raise ConnectionLost("this slave has lost or changed its master meanwhile", definite=True)
 
     async def log_start(self) -> int | None:
         """Where the group's log begins. None if no master answers."""

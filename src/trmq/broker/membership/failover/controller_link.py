@@ -314,8 +314,8 @@ class ControllerSession(ABC):
                 raise RemoteProtocolError(reason)
             if answer.code:
                 raise RemoteProtocolError(
-                    f"it does not know the id {fields.broker_id}: stop this broker, and {forget(PATH)}; if the controller "
-                    "has lost its log, do that for all brokers of the group, and start the last master first"
+                    f"the controller does not know the id {fields.broker_id}: stop this broker, and {forget(PATH)}; if the controller has "
+                    "lost its log, do that for all brokers of the group, and start the most recent master first"
                 )
             self._registered = True
             self._id_taken_since = math.inf
@@ -396,7 +396,10 @@ class ControllerSession(ABC):
             # The promotion is still reading the log, so the broker is busy and does not hang.
             self._serve_by = max(self._serve_by, self._clock() + self._serve_s)
         elif self._clock() > self._serve_by and alive - {failover.own_id}:
-            logger.error("this broker was elected as the master, but does not serve yet, so it lets the group elect again: check its disk")
+            logger.error(
+                "this broker was elected as the master, but does not serve yet, and its promotion makes no progress, so it steps down "
+                "and lets the group elect again: check whether its disk is slow or hangs"
+            )
             self._serve_s *= 2
             failover.resign(rule)
         if rule.stuck:

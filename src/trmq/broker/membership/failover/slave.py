@@ -240,7 +240,9 @@ class ElectedJoining(Joining):
         try:
             theirs = EpochList.listed(Epoch(entry.epoch, entry.start_offset) for entry in told.epoch_list)
         except ValueError as error:
-            raise CannotFollow(f"the master at {self.master} lists wrong epochs: {error}") from None
+            raise CannotFollow(
+                f"this slave cannot replicate for now, because the master at {self.master} lists wrong epochs: {error}"
+            ) from None
         return self._failover.shared_end(self.master, epoch, theirs, told.max_offset, serves=not told.broker_id)
 
 

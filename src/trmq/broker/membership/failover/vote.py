@@ -435,7 +435,7 @@ async def open_port(listen: Callable[[str], Awaitable[object]], entry: str, bind
             await listen(entry)
         except ConfigError as error:
             await listen(bind)
-            logger.info("the port for votes uses bindAddress=%s, because %s", bind, error)
+            logger.info("the port for votes uses bindAddress=%s instead of this broker's address in dLegerPeers, because %s", bind, error)
     else:
         await listen(bind)
         if bind not in ("0.0.0.0", "::"):

@@ -37,7 +37,10 @@ def ends_of(runtime_info: Command, address: str) -> tuple[int, int]:
         table = decode_body(runtime_info.body, KVTable).table
         return max(0, int(table["commitLogMinOffset"])), int(table["commitLogMaxOffset"])
     except (RemoteProtocolError, KeyError, ValueError):
-        raise CannotFollow(f"the master at {address} does not say where its log begins and ends") from None
+        raise CannotFollow(
+            f"the master at {address} does not say where its log begins and ends (its runtime info has no valid commitLogMinOffset and "
+            "commitLogMaxOffset), so this slave cannot replicate from it for now"
+        ) from None
 
 
 class ApacheMaster:
@@ -84,7 +87,10 @@ class ApacheMaster:
         """The record at a log offset, None if there is none. Raises `CannotFollow` if the master refuses, for example when busy."""
         answer = await self._ask(RequestCode.VIEW_MESSAGE_BY_ID, {"offset": str(offset), "checked": "true"})
         if answer.code not in (ResponseCode.SUCCESS, ResponseCode.SYSTEM_ERROR):  # "not found" has no code of its own
-            raise CannotFollow(f"the master at {self._address} does not show its record at {offset}: {answer.remark} (code {answer.code})")
+            raise CannotFollow(
+                f"the master at {self._address} refused to send its record at log offset {offset}, so this slave cannot compare the two "
+                f"logs for now: {answer.remark} (code {answer.code})"
+            )
         return bytes(answer.body) if answer.code == ResponseCode.SUCCESS and answer.body else None
 
     async def holds(self, offset: int, record: bytes) -> bool:

@@ -321,7 +321,10 @@ class Joining:
         """Raise `truncation`, which ends the round. Raises `CannotFollow` instead during the pause after a failed truncation."""
         until, why = self._broker.rounds.truncation_failure
         if trio.current_time() < until:
-            raise CannotFollow(f"{truncation}, and the records that the master lacks cannot be saved to a file: {why}")
+            raise CannotFollow(
+                f"{truncation}, and the records that the master lacks cannot be saved to a file: {why}; until they are saved, this slave "
+                "keeps its log and does not replicate"
+            )
         raise truncation
 
 

@@ -155,7 +155,11 @@ async def _drop_up_to(log: CommitLog, end: int) -> None:
     """Remove the segments below this log offset, as retention would."""
     while log.min_phy < end:
         dropped = log.drop_first()
-        logger.warning("%s is removed: the log is damaged in this file or a later one, and the master has deleted that part", dropped.path)
+        logger.warning(
+            "%s is removed: the log is damaged in this file or a later one, and the master has already deleted the damaged part from its "
+            "own log, so this broker also deletes its commit log files up to the damage",
+            dropped.path,
+        )
         await log.disk.sync_all((), [folder for folder in (CHECKSUM_FOLDER, log.folder) if log.disk.is_folder(folder)])
 
 
@@ -168,7 +172,8 @@ async def _give_up_tail(broker: BrokerProcess, log: CommitLog, place: Place, epo
     await broker.lost_tail.save()
     path = await save_tail(log.disk, log, place.start)
     logger.warning(
-        "%s, and the master's log lacks that record: this broker's log is truncated there, and the removed part is kept in %s",
+        "%s, and the master's log lacks that record: this broker's log is truncated there, and the removed part is kept in %s, which "
+        "consumers do not read",
         log.damage.describe(place),
         path,
     )

@@ -87,8 +87,8 @@ def _check_all_answered(opened: OpenStore, refusals: list[Copy]) -> None:
     others = max(others, answered + sum(copy.verdict == "silent" for copy in refusals))
     if any(copy.verdict == "unable" for copy in refusals):
         raise ConfigError(
-            "another broker of the group is Apache's or runs an earlier release, and cannot send its copy: make that broker the master "
-            "and run `trmq store resync` here, or add --force to lose the records"
+            "nothing is given up: another broker of the group is Apache's or runs an earlier release, and cannot send its copy of the "
+            "damaged records: make that broker the master and run `trmq store resync` here, or add --force to lose the records"
         )
     if answered < others:
         raise ConfigError(
@@ -102,14 +102,14 @@ def _check_no_copy(place: Place, refusals: list[Copy]) -> None:
     for copy in refusals:
         if copy.verdict == "copy" and not is_placeholder(copy.records):
             raise ConfigError(
-                f"the broker at {copy.member} has intact records at these offsets, but nothing proves that they belong to this broker's "
-                "log: if its log has not diverged, make it the master and run `trmq store resync` here; or add --force to lose the "
-                "records"
+                f"nothing is given up: the broker at {copy.member} has intact records at the damaged offsets, but nothing proves that "
+                "they belong to this broker's log: if the other broker's log has not diverged, make that broker the master and run `trmq "
+                "store resync` here; or add --force to lose the records"
             )
         if copy.verdict == "damaged" and copy.damage_end < place.end:
             raise ConfigError(
-                f"the broker at {copy.member} has damage at these offsets too, but may have a part of the records: repeat the command in "
-                "a minute, or add --force to lose the records"
+                f"nothing is given up: the broker at {copy.member} has damage at these offsets too, but its damage ends earlier, so it "
+                "may still send a part of the records: repeat the command in a minute, or add --force to lose the records"
             )
 
 

@@ -176,8 +176,9 @@ def _warn_of_unserved(opened: OpenStore) -> None:
         and (names := opened.broker.host.disk.names(COMPACTION_LOGS))
     ):
         logger.warning(
-            "trmq does not read %s/, so the compaction topics %s lack the messages that Apache's broker has removed from the log. Read "
-            "them from Apache's broker and send them again; then run `trmq store forget STORE compaction`",
+            "trmq does not read %s/, so the compaction topics %s lack the messages that Apache's broker has removed from the commit log "
+            "and keeps only in that directory. Read them from Apache's broker and send them again; then run `trmq store forget STORE "
+            "compaction`, which discards that directory",
             COMPACTION_LOGS,
             ", ".join(names[:10]),
         )

@@ -164,7 +164,8 @@ class ManualMaster(MasterRole):
         while trio.current_time() < self._began + STALE_S and not await is_master(round_.remoting, broker.config, self._replication.newer):
             if await vacant(round_.remoting, broker.config, broker.registration.broker_addr):
                 logger.warning(
-                    "the other master of %s, at %s, is gone: this broker is the master again, but has only the messages of its own log",
+                    "the other master of %s, at %s, is gone: this broker is the master again, but has only the messages of its own log, "
+                    "and lacks those that only the other master stored",
                     broker.config.broker_name,
                     self._replication.newer,
                 )

@@ -52,7 +52,9 @@ async def lower_offsets(store: Store, table: OffsetTable, metadata: Metadata, *,
     table.log_end = None
     if lowered:
         logger.warning(
-            "%d consumer offsets were beyond the ends of their queues and were lowered to them: messages have expired or are lost", lowered
+            "%d consumer offsets were beyond the ends of their queues and were lowered to them: this broker no longer has messages that "
+            "were already consumed, because they have expired or are lost",
+            lowered,
         )
         metadata.mark(offsets.PATH)
         await metadata.write_or_wait()

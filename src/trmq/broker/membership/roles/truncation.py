@@ -119,7 +119,7 @@ async def _drop_log(opened: OpenStore, cut: NewCopyNeeded) -> None:
     await broker.lost_tail.save()
     opened.group_file.note_queues(knows_all=False)
     await opened.group_file.save()
-    logger.warning("%s: this broker drops its log, and copies its master's from the beginning", cut)
+    logger.warning("%s: this broker drops its log (it deletes its commit log files), and copies its master's from the beginning", cut)
     broker.rounds.drop_log()
 
 

@@ -141,7 +141,7 @@ async def _ask(client: RemotingClient, source: Source, code: RequestCode, fields
             raise RemoteProtocolError(LACKS)
         return b"{}"
     if answer.code != ResponseCode.SUCCESS:
-        raise RemoteProtocolError(f"request {code}: {answer.remark} (code {answer.code})")
+        raise RemoteProtocolError(f"it refused request {code}: {answer.remark} (code {answer.code})")
     return bytes(answer.body)
 
 

@@ -26,7 +26,9 @@ class Conflicts:
     def found(self, group: str, topics: str, client_id: str) -> None:
         """Count and log that a heartbeat has shown different subscriptions in this group."""
         self._note(group)
-        logger.warning("%s; the heartbeat of client %r showed it", different_subscriptions(group, topics), client_id)
+        logger.warning(
+            "%s; the broker found this difference in the heartbeat of client %r", different_subscriptions(group, topics), client_id
+        )
 
     def refuse(self, group: str, topics: str, client_id: str) -> str:
         """Count a refused heartbeat, and return the reason."""

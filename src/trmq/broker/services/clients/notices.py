@@ -54,7 +54,10 @@ class RebalanceNotifier:
             known = self._clients.consumers.get(group)
             logger.info("members of consumer group %s: %d", group, 0 if known is None else len(known.members))
         if len(groups) > LOGGED_MAX:
-            logger.info("%d more consumer groups have changed", len(groups) - LOGGED_MAX)
+            logger.info(
+                "%d more consumer groups have changed (members, subscriptions or queue locks), and are not logged singly",
+                len(groups) - LOGGED_MAX,
+            )
 
     async def run(self) -> None:
         """Notify the members of all changed groups, pause, and repeat. Never returns."""

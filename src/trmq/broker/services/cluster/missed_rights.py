@@ -33,9 +33,10 @@ async def refuse_old_rights(client: RemotingClient, config: BrokerConfig, last_s
     changed_ms = max((int(value) for value in values if value.isdecimal() and len(value) <= TIME_DIGITS_MAX), default=0)
     if changed_ms > last_store_ms:
         raise ConfigError(
-            f"this slave has missed changes of users until {datetime.fromtimestamp(changed_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC, so "
-            "promoting it may restore a revoked permission: let it copy the changes from its master; or start this broker with "
-            "brokerId=0 and a master's brokerRole, and repeat those changes at once"
+            "the promotion is refused: this slave has missed changes of users (the last one was at "
+            f"{datetime.fromtimestamp(changed_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC), so promoting it may restore a revoked permission: "
+            "let it copy the changes from its master; or start this broker with brokerId=0 and a master's brokerRole, and repeat those "
+            "changes at once"
         )
 
 

@@ -233,9 +233,9 @@ class Link:
         if generation > self.owner.marks().generation:
             logger.warning(
                 "name server %s knows of a forced switch of this broker group to other voters, and leaves this broker out of the routes "
-                "until it has reached the new voters: connect this broker to them. Only if their data directories are gone for good, as "
-                "after a restore, or the group no longer uses voters (enableDLegerCommitLog), run `trmq ha retire %s --force`, which "
-                "lets this broker serve its log, even an old one",
+                "until this broker has reached the new voters: make sure that they run, and that this broker can connect to them. Only "
+                "if their data directories are gone for good, as after a restore, or the group no longer uses voters "
+                "(enableDLegerCommitLog), run `trmq ha retire %s --force`, which lets this broker serve its log, even an old one",
                 self.address,
                 self.owner.config.broker_name,
             )

@@ -184,7 +184,8 @@ class _Inquiry:
         offset = self._header.offset
         if stored_in != self._topic and stored_in not in WAITING_TOPICS:
             raise RemoteProtocolError(
-                "storedIn must be the topic itself, or a system topic in which messages wait for their delivery",
+                "the request's field storedIn must be the same as its field topic, or a system topic in which messages wait for their "
+                "delivery",
                 ResponseCode.INVALID_PARAMETER,
             )
         queue = store.queue(stored_in, queue_id)
@@ -214,7 +215,10 @@ class _Inquiry:
                 is_named = self._header.key in (None, message.properties.get(UNIQ_KEY))
                 if is_named and self._topic in (stored_in, message.properties.get(REAL_TOPIC)):
                     return message
-        remark = f"this broker does not have that message of {self._topic} at offset {offset} of queue {queue_id}: look it up again"
+        remark = (
+            f"this broker does not have the requested message of {self._topic} at offset {offset} of queue {queue_id}: look it up again "
+            "by its id or key"
+        )
         raise RemoteProtocolError(remark, ResponseCode.QUERY_NOT_FOUND)
 
     # --- the groups

@@ -368,7 +368,8 @@ async def keep_offsets(changes: Changes) -> Copies:
     copies = await changes.confirmed(offsets.PATH, COPIED_S)
     if copies.lacks_quorum:
         logger.warning(
-            "too few slaves have confirmed that a consumer group's offset was moved: if you promote a slave, move the offset again"
+            "too few slaves have confirmed that a consumer group's offset was moved, although the move applies on this master: if you "
+            "promote a slave, move the offset again"
         )
     return copies
 
@@ -380,7 +381,10 @@ def _confirmed(round_: Round, command: Command, header: UpdateConsumerOffset, re
     it keeps the offset.
     """
     if round_.opened.failover is not None and round_.broker.is_slave:
-        remark = "this slave keeps the offset for its master, but a failover may lose it: commit it again at the master"
+        remark = (
+            "the commit is not confirmed: this slave keeps the offset for its master, but a failover may lose it: commit it again at the "
+            "master"
+        )
         raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
     answer = encode_response(command, ResponseCode.SUCCESS, remark=remark)
     # Nobody waits for this answer. An idle Go consumer repeats its commits every 5 s, and each would get a record otherwise.

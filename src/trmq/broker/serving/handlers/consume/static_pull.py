@@ -78,8 +78,8 @@ def check_end(store: Store, header: PullMessage) -> None:
     queue = store.find_queue(header.topic, header.queue_id)
     if queue is not None and queue.index.max_offset <= header.queue_offset < queue.next_offset:
         raise RemoteProtocolError(
-            "the static topic's queue was remapped, and the last messages of its older part at this broker are not confirmed yet as "
-            "safely stored; try again",
+            "the pull is refused for now: the static topic's queue was remapped, and the last messages that this broker stored before "
+            "the remapping are not confirmed yet as safely stored; try again",
             ResponseCode.SYSTEM_BUSY,
         )
 

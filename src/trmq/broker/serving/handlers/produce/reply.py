@@ -112,7 +112,8 @@ def _reserve(broker: BrokerProcess, requester: Connection, size: int) -> Iterato
     pending = requester.state_of(PendingReplies)
     if pending.size >= PENDING_BYTES_MAX:
         raise RemoteProtocolError(
-            "the reply is refused, because the requesting client has not confirmed its earlier replies yet; try again later",
+            "the reply is refused, because the requesting client has not confirmed its earlier replies yet (a client answers each reply "
+            "that the broker pushes to it); try again later",
             ResponseCode.SYSTEM_BUSY,
         )
     with broker.clients.asking(size):

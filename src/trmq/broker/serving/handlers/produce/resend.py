@@ -102,8 +102,8 @@ def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: i
     opened = round_.opened
     if (queue := destination(message)) is None or queue[0] in round_.admission.not_sendable or message.sys_flag & names.INNER_BATCH:
         raise MessageIllegal(
-            f"a record of {message.topic[:255]} is not a single message that can be sent again: run the command with the same version of "
-            "trmq as the brokers"
+            f"a record of {message.topic[:255]} is a batch or an internal record, not a single message that can be sent again: run the "
+            "command with the same version of trmq as the brokers"
         )
     topic, queue_id = queue
     is_half = message.topic in HALF_TOPICS
