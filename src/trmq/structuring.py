@@ -420,7 +420,10 @@ def _check_subclass(value: Any, classes: Sequence[Any], kind: Any) -> None:
         raise Misfit(name_of(kind), value)
     known = {field.name for base in bases for field in _fields(base)}
     if lost := [field.name for field in _fields(type(value)) if field.name not in known]:
-        raise ValueError(f"{name_of(kind)} lacks the field {lost[0]} of {type(value).__name__}: use a union with that class as the type")
+        raise ValueError(
+            f"the declared type {name_of(kind)} lacks the field {lost[0]} of its subclass {type(value).__name__}, so encoding would lose "
+            f"that field: declare a union that includes {type(value).__name__}"
+        )
 
 
 def _check_unsent(value: Any, names: Sequence[str]) -> None:

@@ -41,7 +41,9 @@ def file_in_variable(environment: Mapping[str, str]) -> Path | None:
         return None
     if not any(entry.key == "machines" for entry in entries):
         logger.warning(
-            "%s is ignored, because %s lacks the setting machines: to use such a file, pass it with -c or config=", VARIABLE, path
+            "%s is ignored, because the file %s has no `machines` setting: to use that file anyway, pass it with -c or config=",
+            VARIABLE,
+            path,
         )
         return None
     if environment.get("NAMESRV_ADDR"):

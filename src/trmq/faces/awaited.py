@@ -160,7 +160,9 @@ class _Serving:
             except asyncio.CancelledError as error:
                 if served.cancelled or task.cancelling() > cancelled_before:  # from outside, as at the end of `asyncio.run`
                     raise
-                raise RuntimeError("the handler was cancelled") from error
+                raise RuntimeError(
+                    "the handler was cancelled, but not by its consumer: its CancelledError counts as an ordinary failure of the handler"
+                ) from error
 
         def handle(message: Delivery) -> object:
             served.take_over(message)

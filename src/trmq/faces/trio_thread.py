@@ -149,7 +149,7 @@ class TrioThread:
             async with self._opening as client:
                 yield client
                 for error in await self._close_loose([block for block in list(self.loose) if hasattr(block.value, "__anext__")]):
-                    logger.error("a consumer failed before its client closed", exc_info=error)
+                    logger.error("the client is closing, and a consumer that the program left open has failed", exc_info=error)
                 if self.loose:
                     await client.end_consumers()
                 failures = await self._close_loose(list(self.loose))

@@ -283,7 +283,7 @@ class Access:
         self._drop_fenced()
         if not self._brokers:
             raise ConnectionLost(
-                f"no broker of {cluster} can tell the proxy its users, "
+                f"the proxy cannot fetch the users of the cluster {cluster} from a broker, "
                 "because the name servers list no usable broker of that cluster: check the proxy's --cluster",
                 definite=True,
             )

@@ -215,7 +215,8 @@ class BrokerRequests:
     def _ask(self, telemetry: Call, asked: pb.TelemetryCommand, nonce: str, patience_s: float) -> Flow[pb.TelemetryCommand | None]:
         """Send a request on the Telemetry stream. Returns the client's answer, or None after `patience_s` seconds."""
         if len(self._questions) >= QUESTIONS_MAX:
-            raise RemoteProtocolError(f"{QUESTIONS_MAX} requests wait for this client: try again later", ResponseCode.SYSTEM_BUSY)
+            remark = f"this gRPC client has not answered {QUESTIONS_MAX} earlier requests yet: send your request again later"
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
         question = self._questions[nonce] = Question()
         telemetry.put(asked)
 

@@ -80,8 +80,8 @@ class VoteFile:
         if not near and listed not in (saved, set(found.configured)):
             raise StoreMismatch(
                 f"{self._path} belongs to a group of {', '.join(sorted(saved))}, but {self._group.keys}Peers has "
-                f"{', '.join(sorted(listed))}: start with the former ids, and change them with `trmq ha voters`; only a broker with an "
-                "empty data directory can join another group"
+                f"{', '.join(sorted(listed))}: to change the voters of this group, start with the former ids in that setting, and then "
+                "run `trmq ha voters`; to join another group, start this broker with an empty data directory"
             )
 
     async def settle(self) -> None:

@@ -63,7 +63,7 @@ class Records:
     def _read_at(self, start: int, size: int) -> bytes:
         segment = self.log.segment_at(start)
         if segment is None:
-            raise Unreadable(f"the record at log offset {start} has expired meanwhile")
+            raise Unreadable(f"the record at log offset {start} has expired while the logs of master and slave were compared")
         return bytes(segment.file.read_at(start - segment.base, size))
 
     async def _starts(self, segment: Segment, at: int, count: int) -> list[int]:

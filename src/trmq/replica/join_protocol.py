@@ -92,8 +92,8 @@ def truncation_for(end: int, master: str, master_end: int, common: int | None, *
         shared = "they have no record in common" if common is None else f"they are the same up to {common} only"
         if end <= master_end:  # a promotion would give up more than it saves
             raise CannotFollow(
-                f"{ends}, and {shared}: the master lacks a part of this slave's log, but has more records that this slave lacks; to let "
-                f"this slave follow, {RESYNC}, which keeps its log in a separate directory"
+                f"{ends}, and {shared}: each log has records that the other lacks, and the master's is at least as long; to let "
+                f"this slave follow, {RESYNC}, which moves this slave's log to a separate directory and deletes nothing"
             )
         raise CannotFollow(
             f"{ends}, and {shared}: the master lacks a part of this slave's log, so make this slave the master (brokerRole, brokerId=0) "
@@ -164,12 +164,13 @@ class SlaveJoin:
         last = await self.records.last()
         if not await self.records.is_last(last):
             raise CannotFollow(
-                f"{reason}; the age of this slave's last messages is unknown, because a record is damaged; to give them up, {RESYNC}"
+                f"{reason}; this slave may have the only copy of its messages, and a damaged record hides whether they have expired; to "
+                f"move them to a separate directory and copy the master's log, {RESYNC}"
             )
         if last is not None and not has_expired(await self.records.store_ms(last)):
             raise CannotFollow(
-                f"{reason}; this slave may have the only copy of its messages, so it copies everything again when they have expired "
-                f"too (fileReservedTime); to do that now, {RESYNC}"
+                f"{reason}; this slave may have the only copy of its messages, so it waits until they have expired (fileReservedTime) "
+                f"before it replaces its log with the master's; to move them to a separate directory and copy now, {RESYNC}"
             )
         return NewCopyNeeded(self._store.max_phy, reason)
 

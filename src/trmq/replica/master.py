@@ -320,7 +320,10 @@ class Master:
             return None
         for ip, count, allowed in self.sessions.replicas.surplus():
             if self._repeats.is_new(f"surplus connections from:{ip}", trio.current_time()):
-                text = "%d HA connections from %s, of which %d count as slaves: the others do not count as replicas for a send"
+                text = (
+                    "%d HA connections from %s, of which %d count as slaves: the others do not count as replicas for a send, because "
+                    "they have no broker id, and this master knows of no further slave at that IP address"
+                )
                 logger.warning(text, count, ip, allowed)
         return session
 

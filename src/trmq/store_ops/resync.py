@@ -106,7 +106,10 @@ def read_role(folder: Path) -> dict[str, Any]:
     except (OSError, ValueError) as error:
         raise ConfigError(f"{folder / ROLE} cannot be read ({error}): {forget_table(ROLE)}, then add --master-too") from None
     if not isinstance(found, dict) or not isinstance(found.get("role"), str):
-        raise ConfigError(f"{folder / ROLE} contains no role: {forget_table(ROLE)}, then add --master-too")
+        raise ConfigError(
+            f"{folder / ROLE} contains no role (master or slave): {forget_table(ROLE)}, then add --master-too, which permits the resync "
+            "even if this is a master's data directory"
+        )
     return found
 
 
@@ -117,8 +120,8 @@ def check_role(found: ResyncPlan, master_too: bool) -> None:
         return
     if role is None:
         raise ConfigError(
-            f"{found.store} is not known to be a slave's data directory (there is no {ROLE} in it): add --master-too if its messages are "
-            "on another broker too"
+            f"{found.store} is not known to be a slave's data directory (there is no {ROLE} in it), and a resync moves its commit log "
+            "to a separate directory, so that the broker starts without messages: add --master-too if they are on another broker too"
         )
     raise ConfigError(
         f"{found.store} was the master ({role}) of broker group {found.role.get('brokerName')} at its last start, so it is left "

@@ -25,7 +25,8 @@ def check_hosts(hosts: Sequence[str]) -> None:
     for host in hosts:
         if host in RESERVED:
             raise ConfigError(
-                f"{host} is the name of another directory in the cluster directory: give that machine's full name, or its address"
+                f"a machine cannot be called {host}, because each machine gets a subdirectory of its name in the cluster directory, and "
+                f"{host} is reserved there: give that machine's full name, or its address"
             )
         if is_loopback(host) and not all(map(is_loopback, hosts)):
             raise ConfigError(f"{host} is a loopback address, which the other machines cannot reach: give that machine's name or address")

@@ -117,7 +117,10 @@ class Roll:
             remedy = (
                 f"; to continue without that machine, give the other machines as arguments: trmq cluster roll {others}" if others else ""
             )
-            raise MachineFailed(f"{error}\nThis round has changed nothing{remedy}") from None
+            raise MachineFailed(
+                f"{error}\nThis round (one pass of the roll over the machines) has changed nothing; earlier rounds, if any, are not "
+                f"undone{remedy}"
+            ) from None
 
     def _check_machines(self, states: Mapping[str, MachineState], running: Sequence[str]) -> None:
         """Raise `ConfigError` if the folder would harm a machine."""

@@ -35,9 +35,10 @@ def wanted_voters(config: BrokerConfig, view: GroupView) -> list[str]:
     wanted = sites[0] if len(sites) == 1 else staying
     if staying != view.voters and len(wanted) < VOTERS_MIN:
         raise ConfigError(
-            f"{view.name} has the voters {', '.join(view.voters)}, and fewer than {VOTERS_MIN} machines would remain as voters: make the "
-            "other site the voters with `trmq ha switch`, or add the removed machines again with `trmq cluster add-machine`, and remove "
-            "them after the new machines have been rolled"
+            f"{view.name} has the voters {', '.join(view.voters)}, and fewer than {VOTERS_MIN} machines would remain as voters without the "
+            "machines that were removed from the cluster directory: if the cluster has a standby site, make its machines the voters with "
+            "`trmq ha switch`; or add the removed machines again with `trmq cluster add-machine`, run `trmq cluster roll` so that the new "
+            "machines join, and only then remove the old ones"
         )
     return wanted
 

@@ -50,7 +50,7 @@ NEAR_BYTES = 4 << 20
 """Bytes of entries that a start reads with one call when it needs many."""
 WRITE_PAGES = 256
 """Pages of slots, or as many bytes of entries, that one step copies or writes."""
-REMEDY = "the index is built again from the log"
+REMEDY = "this damage affects only the index of message keys, which is built again from the commit log"
 _SECONDS_MAX = 0x7FFFFFFF
 _EMPTY_PAGE = bytes(4 * PAGE_SLOTS)
 _pack = ENTRY.pack

@@ -333,7 +333,7 @@ class Failover:
         # slave's tail would pass for a part of that master's log. A newcomer's epochs prove nothing: its records were compared.
         epochs_are_comparable = self.replica.may(Permission.TRUNCATE_BY_EPOCHS)
         if epochs_are_comparable and common_end(self.epochs, end, theirs, their_end) not in (None, end):
-            raise CannotFollow("the master's log has changed since it was compared with this slave's")
+            raise CannotFollow("the master's log no longer contains all of this slave's log, although it did when the two were compared")
         if theirs.entries != self.epochs.entries:
             await self._save(theirs)
         await self._unmark_newcomer()

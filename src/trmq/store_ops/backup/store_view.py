@@ -57,7 +57,8 @@ class StoreView:
         store = self._store
         if disk.exists(lost_tail.PATH) or disk.exists(dropping.PATH) or self._begins_late():
             raise ConfigError(
-                f"{store} lacks a part of its log until its broker has copied that part again: back up the master's data directory"
+                f"{store} cannot be backed up now, because it lacks a part of its log until its broker has copied that part from the "
+                "master: back up the master's data directory"
             )
         if self._open and not self._checkpoints.abort_is_ours():
             raise ConfigError(f"Apache's broker runs on {store}, or has crashed there: back up that data directory after a clean stop")

@@ -62,7 +62,7 @@ class MachineNames:
             return
         word = next(word for word in words if by_host.get(word, word) != word)
         raise ConfigError(
-            f"{word} looks like an id, but is also the machine whose id is {by_host[word]}: "
+            f"{word} is ambiguous: it looks like an id, but is also the host name of the machine whose id is {by_host[word]}: "
             f"write each voter as id-host:port, from this list: {self._entries(sorted(self.peers))}"
         )
 
