@@ -100,7 +100,11 @@ class Codec:
             raise MessageIllegal(f"the value does not fit {self.type_name}: {change.text}")
         if not self._warned:
             self._warned = True
-            logger.warning("a value of %s does not arrive as it is sent: %s; check the field's type", self.type_name, change.text)
+            logger.warning(
+                "a value of %s is accepted, but consumers will decode a changed value: %s; check the field's type",
+                self.type_name,
+                change.text,
+            )
 
     def decode(self, body: bytes) -> Any:
         """The value in a body. Raises `MessageIllegal` with the reason, also if a hook or a validator of the application fails."""

@@ -143,12 +143,16 @@ def _continued(new: QueueMapping, number: int, before: list[Part], *, same_epoch
         if moved or (old.bname, old.queue_id) != (part.bname, part.queue_id):
             raise refused(
                 new,
-                f"it changes the part with gen {part.gen} of queue {number}, but an existing item of hostedQueues must keep its bname, "
-                "queueId and logicOffset; add a part instead",
+                f"it changes the part of queue {number} with gen {part.gen} in hostedQueues, but an existing item must keep its bname, "
+                "queueId and logicOffset; append an item with a higher gen instead",
             )
         parts.append(replace(part, logic_offset=max(old.logic_offset, part.logic_offset)))
     if before and (parts[-1].gen < before[-1].gen or (same_epoch and parts[-1].gen != before[-1].gen)):
-        raise refused(new, f"another leader of queue {number} needs a higher gen and a higher epoch than this broker's current mapping has")
+        raise refused(
+            new,
+            f"to move queue {number}, give its last item in hostedQueues a higher gen, and the mapping a higher epoch, than this broker "
+            "has now",
+        )
     return parts
 
 

@@ -43,6 +43,10 @@ def unnoted_deletions(store: Store, topics: TopicTable, is_stopping: Callable[[]
                     return None
     # Any topic may have later messages behind the damage.
     if scan.end < store.max_phy:
-        logger.warning("the log is damaged at offset %d, so topics that an earlier release has deleted may come back", scan.end)
+        logger.warning(
+            "the log is damaged at offset %d, so the search for deleted topics is skipped: topics that were deleted before the upgrade "
+            "may reappear after a rebuild or a promotion; if so, delete them again",
+            scan.end,
+        )
         return []
     return sorted(topic for topic, ms in last_ms.items() if ms < topics.version.timestamp and not is_system_topic(topic))

@@ -108,8 +108,8 @@ class UpdateTable(Table):
         keys = [key for key in self._group_keys() if not self._holds(key)]
         if values := {key: self._text(key) for key in keys}:
             logger.info(
-                "this master's values are now the settings of its whole broker group, because its configuration was edited after an "
-                "admin command had set them: %s",
+                "these values from this master's own configuration now apply to its whole broker group; they replace the values of an "
+                "admin command, because the configuration was edited after that command: %s",
                 as_words(values),
             )
             self.set_for_group(values)
@@ -138,7 +138,9 @@ class UpdateTable(Table):
         try:
             theirs = {key: update for key, update in read_updates(text).items() if update.stamp}
         except ConfigError:
-            raise RemoteProtocolError("the master's settings have an unknown form") from None
+            raise RemoteProtocolError(
+                "this slave cannot decode the settings that its master has sent for the broker group, and keeps its present settings"
+            ) from None
         for key in [key for key in self._group_keys() if key not in theirs]:  # a failover has undone the change
             logger.warning(
                 "%s=%s is dropped: an admin command had set it for the broker group, but the present master does not have that change; "

@@ -195,7 +195,7 @@ class FailoverDemo:
         self.say("the master of group a is started again")
         await self.supervisor.restart("a-0")
         if (member := self.supervisor.members["a-0"]).state != "up":
-            raise DemoFailed(f"a-0 did not start again: {member.ended}")
+            raise DemoFailed(f"the demo has restarted a-0, the master of broker group a, but it did not start again: {member.ended}")
         self.say(f"it is up after {self.note('master_restarted', self.seconds - again)}")
         wanted = partial(self.first_ok, "a", again)
         await self.until(lambda: wanted() is not None, "the producer did not return to group a")

@@ -49,7 +49,7 @@ class SitesDemo(FailoverDemo):
         master = (await self.all_following())[0].master
         await mq.admin.create_topic(TOPIC, queues=1)
         if await self.send(producer) != OK:
-            raise DemoFailed("the first message was not replicated; --keep keeps the logs")
+            raise DemoFailed("the demo's first message was not replicated; run the demo with --keep to keep the servers' log files")
         self.say(f"{master} is elected, and the first message is replicated after {self.note('first_replicated', self.seconds)}")
 
     async def act(self, producer: Producer, consumer: Consumer, nursery: trio.Nursery) -> None:

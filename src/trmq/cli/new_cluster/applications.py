@@ -42,8 +42,8 @@ def add_application_cluster(
     with open_folder(folder) as cluster:
         if not cluster.any_machine().authentication_enabled:
             raise ConfigError(
-                "this cluster has no users (authenticationEnabled is off), so no application was added: give each application the "
-                "directory `applications` from the cluster directory"
+                "this cluster has no users (authenticationEnabled is off), so no user was created, and none is needed: to let an "
+                "application connect, give it the directory `applications` from the cluster directory"
             )
 
         async def work(mq: Client, report: Progress) -> None:

@@ -90,7 +90,8 @@ def roll_cluster(
             cluster.notes.restore = None
         if (restore := cluster.notes.restore) is not None and not restore.has_store:
             raise ConfigError(
-                f"a restore has not finished copying its backup, so the roll cannot begin: repeat `trmq cluster restore {restore.source}`"
+                "a restore has not finished copying its backup, so `trmq cluster roll` cannot begin: repeat `trmq cluster restore "
+                f"{restore.source}`"
             )
         _roll(cluster, Remote(ssh), options)
     return 0

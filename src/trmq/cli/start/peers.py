@@ -99,8 +99,8 @@ async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapp
                 logger.warning("%s", warning)
     if said:
         logger.info(
-            "the peer machine %s can now be used at all its ports: this server's connection checks have passed, so its earlier warnings "
-            "about these ports no longer apply",
+            "the cluster's machine %s can now be used at all its ports: this server has connected to each port that it checks there, so "
+            "the earlier warnings about these ports no longer apply",
             name,
         )
 

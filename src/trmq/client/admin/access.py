@@ -167,7 +167,7 @@ class Access:
         info = UserInfo(username=name, trmq_send_rate=checked_rate(rate) or 0)
         groups = await self._change(cluster, RequestCode.AUTH_UPDATE_USER, {"username": name}, info)
         if unable := [group for group in groups if rate and (await self._user_at(groups[group], name)).trmq_send_rate is None]:
-            raise ConfigError(f"user {name} is not limited at {', '.join(unable)}: {NO_LIMITS_THERE}")
+            raise ConfigError(f"user {name} has no send rate limit at the broker groups {', '.join(unable)}: {NO_LIMITS_THERE}")
         return list(groups)
 
     async def delete_user(self, name: str, *, cluster: str | None = None) -> None:

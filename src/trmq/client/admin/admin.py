@@ -188,7 +188,11 @@ class Admin:
             declares = [await only_declares(address) for address in found]
             if not (declares and all(declares)):
                 return self._groups.every_master(groups)
-            logger.warning("%s: %s is not set there; set it again when the master is back", without_master(missing), what)
+            logger.warning(
+                "%s: %s is not set there, only at the broker groups that have a master; set it again when the master is back",
+                without_master(missing),
+                what,
+            )
         return found
 
     async def broker_runtime(self, address: str) -> dict[str, str]:
@@ -308,7 +312,9 @@ class Admin:
             if read_queues:
                 raise ConfigError(f"{problem} of its messages: give read_queues={before}, or shrink=True to hide these messages")
             logger.warning(
-                "%s of its messages, so the surplus queues get no new messages, and stay readable until you give shrink=True", problem
+                "%s of its messages, so the surplus queues get no new messages, and stay readable until you give shrink=True, which "
+                "hides their messages",
+                problem,
             )
             read_queues = before
         has_settings = bool(attributes) or any(one is not None for one in (read_queues, perm, order))

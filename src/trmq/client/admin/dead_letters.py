@@ -522,7 +522,10 @@ def _copy(letter: DeadLetter, origin: str, topic: str, again_key: str | None, *,
         properties[FOR_POPS] = "true"
     encoded = encode_properties(properties)
     if len(encoded) > names.PROPERTIES_BYTES_MAX - BROKER_ADDS:
-        raise MessageIllegal(f"its properties have {len(encoded)} bytes, too many for a copy: export it, and send it with fewer properties")
+        raise MessageIllegal(
+            f"the dead letter is not resent, because its properties would have {len(encoded)} bytes, which is too many: export it, and "
+            "send it with fewer properties"
+        )
     key = letter.lite_topic or letter.sharding_key
     lite = bool(letter.lite_topic)
     return Message(

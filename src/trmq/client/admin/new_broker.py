@@ -33,8 +33,8 @@ async def introduce_groups(instance: Instance, groups: BrokerGroups, topic: str,
         pass  # it is new everywhere
     except TrmqError as error:
         logger.warning(
-            "the topic was created at %s, but the stopped consumer groups of topic %s could not be registered there, so the metrics "
-            "there lack the lag of these groups until they run again; no action is needed: %s",
+            "the brokers %s now have topic %s, but their metrics may lack the lag of its offline consumer groups until these groups run "
+            "again, because their first offsets could not be stored there; no action is needed: %s",
             ", ".join(new_masters),
             topic,
             error,
@@ -48,4 +48,11 @@ async def _introduce(instance: Instance, address: str, group: str, topic: str) -
     except RemoteRefused as error:
         if error.code != ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST:
             raise
-        logger.warning("the stopped group %s reads %s, but %s does not know it: run `trmq group create %s`", group, topic, address, group)
+        logger.warning(
+            "the offline consumer group %s uses topic %s, but the group does not exist at broker %s, whose metrics therefore lack its "
+            "lag: run `trmq group create %s`",
+            group,
+            topic,
+            address,
+            group,
+        )

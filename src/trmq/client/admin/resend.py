@@ -114,8 +114,8 @@ async def _sources(admin: Admin, group: str, without: Collection[str], report: R
     addresses = {one.address for one in await admin.cluster(own_addresses=True, with_standbys=True) if one.broker_name == group}
     if admin._instance.proxied.has_proxy:
         raise ConfigError(
-            "the former voters, which have the lost messages, are standbys now, and standbys cannot be reached through the proxy: "
-            f"{FROM_INSIDE}"
+            "nothing is resent: the messages that the forced switch has lost are still on the former voters, but these are standbys now, "
+            f"and standbys cannot be reached through the proxy: {FROM_INSIDE}"
         )
     if not addresses:
         raise ConfigError(f"no broker of a group {group} is registered: `trmq ha status` shows the groups")

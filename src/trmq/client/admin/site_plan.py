@@ -180,8 +180,9 @@ def plan_switch(survey: GroupSurvey, voters: list[str]) -> SwitchPlan:
     for state in survey.among(voters):
         if state.member not in master.voters and state.log_start > master.log_start:
             raise ConfigError(
-                f"{state.member} lacks the master's oldest messages, which consumers would skip: give it the master's disk size and "
-                "retention, and an empty data directory; or wait until these messages have expired"
+                f"the switch is refused: {state.member} lacks the master's oldest messages, which consumers would skip if it became the "
+                "master; give it as much disk space and retention as the master has, and an empty data directory; or wait until these "
+                "messages have expired"
             )
     return SwitchPlan(survey, voters, asks_master=True)
 

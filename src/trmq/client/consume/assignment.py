@@ -334,7 +334,11 @@ class Assignment:
             except NO_ANSWER:
                 raise
             except TrmqError as error:  # it may concern this queue alone: a former leader of a static topic's queue is down
-                logger.info("the offset of %s is not committed now: %s", cache.queue, error)
+                logger.info(
+                    "the offset of %s is not committed now, so messages may be delivered again unless a later commit succeeds: %s",
+                    cache.queue,
+                    error,
+                )
                 changed.remove(cache)
 
         try:

@@ -274,7 +274,12 @@ class LocalOffsets:
                 noted = {name: int(ms) for name, ms in found.get("notedMs", {}).items()}
                 return Progress(table, int(found.get("seenMs", 0)), int(found.get("sinceMs", 0)), began, trails, noted)
             except (Unreadable, RemoteProtocolError, ValueError, KeyError, TypeError, AttributeError) as error:
-                logger.warning("the offset file %s cannot be read (%s), so this broadcasting consumer ignores it", name, error)
+                logger.warning(
+                    "the offset file %s cannot be read (%s), so this broadcasting consumer ignores it, and uses another offset file such "
+                    "as the .bak copy; without one, it starts like a new consumer",
+                    name,
+                    error,
+                )
         return Progress()
 
     def _write(self, number: int, progress: Progress) -> None:

@@ -261,7 +261,11 @@ class Rebalancer:
         except NO_ANSWER:
             raise
         except TrmqError as error:
-            logger.info("start offset of %s unknown: %s", queue, error)
+            logger.info(
+                "the start offset of %s is unknown, so this consumer does not read the queue yet, and asks again at the next rebalance: %s",
+                queue,
+                error,
+            )
             return None
         finally:
             moved = self._assignment.taking.pop(queue)

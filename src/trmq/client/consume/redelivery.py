@@ -152,7 +152,7 @@ class Redelivery:
             logger.warning("%r stays in its queue until a broker accepts it as a dead letter: %s", message, reason)
             self.offer_later(message, LOCAL_RETRY)
             return
-        logger.warning("%r is a dead letter, in %s%s: %s", message, DLQ_PREFIX, self._options.group, reason)
+        logger.warning("%r has been moved to the dead-letter topic %s%s: %s", message, DLQ_PREFIX, self._options.group, reason)
         message.cache.finish(message)
         if message.cache.orderly:
             self._ready.advance(message.cache)

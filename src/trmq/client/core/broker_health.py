@@ -169,7 +169,13 @@ class BrokerHealth:
         name = self._names.get(address, broker_name)
         if name != broker_name and (address, broker_name) not in self._mismatched:
             self._mismatched.add((address, broker_name))
-            logger.warning("broker %s now has the address %s of broker %s; waiting for a new route", name, address, broker_name)
+            logger.warning(
+                "a broker of group %s answers at %s, but the route lists that address for broker group %s; the client does not use the "
+                "address for the latter group, and waits for a new route",
+                name,
+                address,
+                broker_name,
+            )
         return name == broker_name
 
     async def wait_for_change(self) -> None:

@@ -88,7 +88,7 @@ class ProxiedBrokers:
         """Connect to the proxy's port for this broker, and check who answers. Raises `ConnectionLost` if another broker does."""
         port = next((shown for shown, own in (await self._look()).items() if own == address), None)
         if port is None:
-            raise ConnectionLost("it is not registered", definite=True)
+            raise ConnectionLost("that broker is not registered at the name servers", definite=True)
         conn = await self._remoting.connection(port)
         config = properties_of(_checked(await conn.request(RequestCode.GET_BROKER_CONFIG, {}, timeout=API_TIMEOUT)))
         if (found := _own_address(config)) != address:

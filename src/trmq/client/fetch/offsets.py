@@ -297,7 +297,9 @@ class BrokerOffsets:
         except NO_ANSWER:
             raise
         except TrmqError as error:
-            logger.info("offset %d of %s not committed: %s", offset, queue, error)
+            logger.info(
+                "offset %d of %s not committed, so messages may be delivered again unless a later commit succeeds: %s", offset, queue, error
+            )
             return False
         return True
 

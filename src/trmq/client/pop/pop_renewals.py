@@ -62,7 +62,11 @@ class PopRenewals:
             while any(message in self._under_way for message in messages):
                 await self._ended.wait()
             return
-        raise RequestTimeout(f"the broker has not answered the renewal of a message within {timeout:g} s: try again", definite=True)
+        raise RequestTimeout(
+            "this request was not sent, because the broker has not answered an earlier renewal of the message's invisible time "
+            f"(renew_for) within {timeout:g} s: try again",
+            definite=True,
+        )
 
     async def close(self) -> None:
         """End all renewals, and wait for those that are under way."""

@@ -90,7 +90,13 @@ class Reader:
 
         _, failures = await ask_each(new, lambda name: ask_together(new[name], begin))
         for name, error in failures.items():
-            logger.info("queues of %s at broker %s are read when it answers: %s", self.topic, name, error)
+            logger.info(
+                "the first offsets of topic %s at broker %s are unknown; the reader starts these queues at their oldest messages when "
+                "that broker answers: %s",
+                self.topic,
+                name,
+                error,
+            )
         self._positions.add(begins)
 
     def queues(self) -> tuple[MessageQueue, ...]:

@@ -210,8 +210,8 @@ class Checkers:
             self._waiting_bytes -= size
         if found is False and not own:
             logger.warning(
-                "transaction %s may belong to another checker, so it is not rolled back although this checker returned False: "
-                "give each service its own producer(group=...)",
+                "transaction %s may come from another service with the same producer group, so it is not rolled back although this "
+                "checker returned False; it stays open, and the broker will ask again: give each service its own producer(group=...)",
                 key,
             )
         elif isinstance(found, bool):

@@ -137,8 +137,8 @@ class StartFile:
                     await step.run()
                     if step.replaces_limit:
                         logger.warning(
-                            "%s has replaced a rate limit that was set on the broker; to keep a limit at each start, write it into that "
-                            "definitions file: %s",
+                            "the definitions file %s has replaced a rate limit that was set on the broker; to keep a limit at each "
+                            "start, write it into that file; the change was: %s",
                             name,
                             step.text,
                         )

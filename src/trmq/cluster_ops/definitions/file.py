@@ -63,7 +63,8 @@ def read_definitions(path: Path, *, whole_cluster: bool = False) -> Definitions:
     if has_sums and not whole_cluster:
         remedy = "give it to `trmq cluster apply` without --broker, or export one broker with `mqadmin exportMetadata -b ADDRESS -t` and -g"
         raise ConfigError(
-            f"{document.name} counts the queues of all broker groups together, so it cannot be applied to one broker group: {remedy}"
+            f"{document.name} is an export of a whole cluster: each topic's queue count is the sum over all broker groups, so it cannot "
+            f"be applied to one broker group: {remedy}"
         )
     present = document.members((), (TOPIC.section, GROUP.section, "users"))
     sections = {

@@ -79,7 +79,8 @@ def _check(account: Account, repeats: Sequence[Account]) -> None:
     for other in repeats:
         if attrs.evolve(other, place=account.place) != account:
             raise ConfigError(
-                f"{other.place} has the same account, and Apache uses the first at a start but the last after an edit; remove one of them"
+                f"{other.place} defines the same account differently, and Apache's broker uses the first definition when it starts, but "
+                "the last one after an ACL file is edited; remove one of them"
             )
 
 

@@ -93,7 +93,7 @@ class TopicWrites:
             await self._introduce_groups()
             return
         logger.warning(
-            "%s: these topics may be changed although the command did not finish; the lag metrics of new topics may lack the stopped "
-            "consumer groups until these groups run again",
+            "%s: the command did not finish, but may have created or changed these topics already; if it has created a topic, the "
+            "broker's metrics may lack the lag of that topic's offline consumer groups until these groups run again",
             subject,
         )

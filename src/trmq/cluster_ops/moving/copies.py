@@ -90,8 +90,8 @@ async def has_copy(move: Move, original: StoredMessage, origin: str, counts: Cal
 
     if move.absent:
         raise ConnectionLost(
-            f"{without_master(move.absent)}, and may have copies from {move.source.name} already, so the drain cannot copy more messages "
-            "without the risk of duplicates",
+            f"{without_master(move.absent)}: the drain cannot check which messages of {move.source.name} it has copied there already, so "
+            "to avoid duplicates, it copies no more while a master is missing",
             definite=True,
         )
     await move.lease.hold()

@@ -88,9 +88,10 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
     """
     if others := {broker.name for broker in takers if not broker.separates_routes}:
         raise ConfigError(
-            f"nothing was changed: only trmq's present release can pause sends, but {listed(others)} runs Apache RocketMQ or an earlier "
-            f"trmq, and would receive some sends of {listed(topics)}; add trmq's broker groups with --ordered later, then drain all other "
-            "broker groups in one command with --ordered pause"
+            "nothing was changed: --ordered pause keeps the message order by pausing sends, which only trmq's present release can do, "
+            f"but {listed(others)} runs Apache RocketMQ or an earlier trmq, and would receive some sends of {listed(topics)}; first add "
+            "trmq's broker groups with `--ordered later` (it leaves ordered topics to the drain), then drain all other broker groups in "
+            "one command with --ordered pause"
         )
     for broker in groups.values():
         for topic, readers in sorted((await readers_of([broker])).items()):
@@ -119,8 +120,8 @@ async def check_send_backs(broker: BrokerGroup) -> None:
     else:
         return
     raise ConfigError(
-        f"nothing was changed: while sends are paused, Apache's {broker.name} refuses the failed messages that consumers send back for a "
-        f"retry, and {cause}; {remedy}"
+        f"nothing was changed: this command would pause sends; during the pause, Apache's {broker.name} refuses the failed messages that "
+        f"consumers send back for a retry, and {cause}; {remedy}"
     )
 
 
@@ -222,9 +223,9 @@ async def end_pause(
     session.report.say(f"sends to {listed(topics)} are resumed")
     if watch.seen:
         raise ConfigError(
-            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause of sends, and have dropped the messages "
-            f"that failed in their first seconds at {listed(of_apache)}; if their logs show such messages, reset their offsets, then "
-            "repeat this command"
+            f"the drain has stopped: Go consumers of {listed(watch.seen)} started during the pause of sends, when the read-only "
+            f"{listed(of_apache)} refused retries, so they have dropped any message from there that they failed to process in their first "
+            "seconds; if their logs show such failures, reset their offsets to before these messages, then repeat this command"
         )
 
 

@@ -113,8 +113,9 @@ def note_correction(broker: BrokerProcess, conn: Connection, header: Request, ki
     if corrected.get(key) != asked:
         remember(corrected, key, asked)
         logger.warning(
-            "group %s, topic %s, queue %d: the %s of offset %d from %s is corrected to %d, because that offset may refer to a lost part "
-            "of the log or to a deleted topic; if that offset was intended, seek to it again, or reset the group's offset",
+            "group %s, topic %s, queue %d: the %s of offset %d from %s is corrected to %d, so that the consumer skips no new messages: "
+            "its offset may date from before the broker lost the end of its log (as in a failover), or before the topic was deleted; if "
+            "that offset was intended, seek to it again, or reset the group's offset",
             *(header.consumer_group, header.topic, header.queue_id, kind, asked, conn.peer[0], given),
         )
 
@@ -383,7 +384,8 @@ def commits_a_choice(opened: OpenStore, conn: Connection, command: Command, head
     ):
         remember(refused, key, offset)
         raise RemoteProtocolError(
-            f"offset {offset} may refer to a lost part of the log: repeat the request if you really want this offset",
+            f"offset {offset} is not committed: it may date from before the broker lost the end of its log (as in a failover), and the "
+            "group would then skip new messages; repeat the request if you really want this offset",
             ResponseCode.SYSTEM_BUSY,
         )
     return True

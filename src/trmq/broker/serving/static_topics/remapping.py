@@ -43,7 +43,8 @@ async def mapping_confirmed(round_: Round) -> None:
     """Wait until the disk and the connected slaves have the mappings. Raises `RemoteProtocolError`, also below `minInSyncReplicas`."""
     if (await round_.changes.confirmed(topics.PATH, round_.broker.config.slave_timeout / 1000)).lacks_minimum:
         remark = (
-            "the mapping is in effect, but too few slaves have it: start the slaves; the broker then finishes any queue move that has begun"
+            "the static topic's queue mapping is in effect at this master, but too few slaves have it: start the slaves; the broker then "
+            "finishes any queue move that has begun"
         )
         raise RemoteProtocolError(remark, ResponseCode.SLAVE_NOT_AVAILABLE)
 

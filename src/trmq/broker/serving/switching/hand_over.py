@@ -128,7 +128,11 @@ async def drain(latest_store: Latest[OpenStore], latest_round: Latest[Round]) ->
         if not rule.over:
             return
     if (left_s := broker.rounds.handed_over_at + drain_s - trio.current_time()) > OWN_CLIENTS_S:
-        logger.info("producers may have an old route, so this broker forwards their sends for up to %.0f s (handOverDrainMs)", left_s)
+        logger.info(
+            "this broker has transferred leadership, but producers may still have the old route to it, so before it stops, it forwards "
+            "their sends to the new master for up to %.0f s (handOverDrainMs)",
+            left_s,
+        )
     async with trio.open_nursery() as nursery:  # a repair of the store would end the broker's own client
         await _linger(latest_store, RemotingClient(broker.host, nursery, credentials=broker.config.inner_credentials), drain_s)
         nursery.cancel_scope.cancel()

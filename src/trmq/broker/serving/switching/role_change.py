@@ -63,7 +63,8 @@ def _check_may_lead(round_: Round) -> None:
     """Raises `ConfigError` if this broker was replaced as the master, or its log must not lead."""
     if newer := round_.replication.newer:
         raise ConfigError(
-            f"this master was replaced by the one at {newer}: make it a slave first (the replaced broker, not the new master)"
+            f"this master was replaced by the one at {newer}, so the request is refused; before this broker can be the master again, make "
+            "it a slave first"
         )
     if refusal := round_.opened.replica.refusal_to_lead:
         raise ConfigError(refusal)
@@ -74,8 +75,9 @@ async def _check_promotion(round_: Round, config: BrokerConfig) -> None:
     opened = round_.opened
     if (topic := await opened.compaction.incomplete()) is not None:
         raise ConfigError(
-            f"this slave lacks the older keys of the compaction topic {topic}: let it copy a snapshot from its master; if that master's "
-            "data directory is lost, start this broker with brokerId=0 and a master's brokerRole"
+            f"this slave lacks the older keys of the compaction topic {topic}, so it is not promoted: wait until it has copied its "
+            "master's next snapshot; if that master's data directory is lost, give up these keys: start this broker with brokerId=0 and "
+            "a master's brokerRole"
         )
     await refuse_old_rights(round_.remoting, config, opened.store.last_store_ms)
     await _check_ha_port(round_.broker)

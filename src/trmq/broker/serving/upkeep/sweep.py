@@ -243,7 +243,9 @@ class Sweep:
         found = list[str]()
         if waiting.uncounted:
             raise RemoteProtocolError(
-                "the cleanup of unused topics has stopped, because the waiting retries are not counted yet", ResponseCode.SYSTEM_BUSY
+                "this run of the cleanup removes no unused retry or dead-letter topics, because the broker has not finished counting the "
+                "scheduled retries that still need their topics",
+                ResponseCode.SYSTEM_BUSY,
             )
         deletions = 0
         async for topic in paced(candidates, self._pace):

@@ -236,7 +236,8 @@ def _changes(decoder: ChangeDecoder, body: bytes | None, phy: int) -> list[Chang
         return [] if body is None else decoder.decode(body)
     except msgspec.DecodeError as error:
         logger.error(
-            "the changes of topics, groups or offsets at log offset %d have an unknown form, so this broker does not apply them: %s",
+            "the changes of topics, groups or offsets at log offset %d cannot be decoded by this release, so this broker skips them, and "
+            "may lack these changes: %s",
             phy,
             error,
         )

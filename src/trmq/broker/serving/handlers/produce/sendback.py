@@ -203,7 +203,7 @@ def _one_of(batch: InnerBatch, unique: str | None) -> StoredMessage:
     if len(found) != 1:
         remark = (
             f"the batch at log offset {batch.stored.phy_offset} has {len(found)} messages with the id {unique} instead of exactly one, so "
-            "no retry is stored"
+            "the broker refuses this send-back and stores no retry; the message stays in its original queue"
         )
         raise RemoteProtocolError(remark, ResponseCode.SYSTEM_ERROR)
     return decode_record(batch.record(found[0]))

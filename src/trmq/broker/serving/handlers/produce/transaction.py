@@ -101,7 +101,9 @@ def _checked(message: StoredMessage | None, header: EndTransaction) -> StoredMes
     elif not _has_id(message, header):
         problem = f"msgId names another message than the offsets do, so the half message may be lost; {AS_SENT}"
     elif not _is_for(message, header.topic, HALF_TOPIC):
-        problem = "topic must be the topic to which the half message was sent"
+        problem = (
+            "the commit or rollback is refused and changes nothing: its field topic must be the topic to which the half message was sent"
+        )
     else:
         return message
     raise RemoteProtocolError(problem, ResponseCode.SYSTEM_ERROR)
@@ -153,7 +155,10 @@ def _resume_once(round_: Round, command: Command, discarded: StoredMessage) -> H
     is_repeat = yield from was_resumed(opened.store, discarded)
     ledger = opened.transactions.ready()
     if is_repeat and half.identity(discarded) not in ledger.copies:
-        remark = f"the transaction was resumed before, and has ended: if it is in {CHECK_MAX_TOPIC} again, resume its newest message there"
+        remark = (
+            "this resume is refused: the transaction was resumed before, and has since been committed, rolled back or discarded again; "
+            f"if it was discarded again, resume its newest message in {CHECK_MAX_TOPIC}"
+        )
         raise RemoteProtocolError(remark, ResponseCode.TRANSACTION_FAILED)
     opened.transactions.resume(ledger, discarded)
     return _stored(round_, command)
