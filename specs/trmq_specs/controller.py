@@ -277,7 +277,7 @@ def a_live_member_leads(history: History) -> Witnesses:
     "Unless an operator chooses another master (with `trmq ha elect` or `trmq ha transfer`), the controller replaces a live master in "
     "only two cases. In the first case, the master asks for a successor (for example because its disk is full), and the successor has the "
     "best log (the newest epoch, then the highest offset) of all live members of the SyncStateSet, the master included. In the second "
-    "case, the master is healthy, but its log starts later than a slave's log. The controller then by itself makes that slave the "
+    "case, the master is healthy, but its log starts later than a slave's log. The controller may then by itself make that slave the "
     "successor, if the slave has every committed record (every record that consumers may read). In both cases, the successor must be a "
     "member of the SyncStateSet that offers in its heartbeat to become the master, which an unhealthy or stopping broker does not do. The "
     "successor's machine must not have rebooted since the successor last caught up with a master. Exception: a master can itself name a "

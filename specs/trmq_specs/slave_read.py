@@ -267,7 +267,7 @@ def consumers_go_on(history: History) -> Witnesses:
     "as the slave has that part of the log. If the slave lacks that part, and the master is running, the slave shows the change within "
     "65 s after the change or after its own start, whichever is later. The limit of 65 s does not apply if, at any time before it ends, "
     "the master or the slave was paused or had a fault of a link, a disk or a clock. A restart of the slave is no such fault. Exception: "
-    "if the master is Apache's broker or runs a release of trmq before 0.4.0, its log does not contain the changes of its metadata, and "
+    "if the master is Apache's broker or runs a release of trmq before 0.3.0, its log may not contain the changes of its metadata, and "
     "the slave can copy these changes only while that master is running.",
     source=SYNC,
     kind="eventually",
