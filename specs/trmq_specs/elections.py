@@ -260,9 +260,8 @@ class LogDamaged(FeatureEvent):
 
 @dataclass
 class Survival:
-    """Model: the faults that a broker group survives without losing a committed record. After worse faults, the tests allow the loss of
-    earlier records. They then expect the group to keep only the records that were sent or read after all faults had ended and all brokers
-    had caught up."""
+    """Model: the faults that a broker group survives without losing a committed record. After worse faults, the tests expect the group
+    to keep only the records that were sent or read after all faults had ended and all brokers had caught up."""
 
     group: GroupFormed
     promised_from: float = -math.inf  # infinite from faults that the group does not survive until it is whole again
