@@ -241,7 +241,7 @@ class Broker(BrokerProcess, ReleasedBroker):
                     nursery.cancel_scope.cancel()
         except* ReopenNeeded as group:
             logger.warning(
-                "the broker now closes its message store and opens it again by itself, to repair its indexes: %s", first_cause(group)
+                "the broker now closes its message store and opens it again by itself, to finish a truncation: %s", first_cause(group)
             )
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_GRACE_S) as grace:

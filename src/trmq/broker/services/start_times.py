@@ -190,8 +190,8 @@ class StartTimes:
             raise StartUnknown(partial(self._save_provisional, inquiry, queue_id))
         if not inquiry.is_saved.get(queue_id):
             remark = (
-                f"this broker cannot learn whether consumer group {group} is new, so it gives the consumer no start offset yet, which "
-                "might skip the group's backlog: start the brokers and name servers that are down"
+                f"this broker cannot learn whether consumer group {group} is new, so it gives the consumer no start offset yet, because "
+                "a start now might skip the group's backlog: start the brokers and name servers that are down"
             )
             raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
 

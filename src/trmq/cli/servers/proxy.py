@@ -153,8 +153,8 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
             if logged != str(error):
                 logged = str(error)
                 logger.warning(
-                    "the proxy cannot read its secretKey again, so it continues to use its current password for its requests to the "
-                    "cluster: %s",
+                    "the proxy takes no new secretKey from its file, so it continues to use its current password for its requests to "
+                    "the cluster: %s",
                     error,
                 )
             continue

@@ -99,7 +99,7 @@ async def _check_peer(host: Host, client: RemotingClient, name: str, ports: Mapp
                 logger.warning("%s", warning)
     if said:
         logger.info(
-            "the cluster's machine %s can now be used at all its ports: this server has connected to each port that it checks there, so "
+            "the cluster's machine %s can now be used at all its ports: each port that this server checks there has passed, so "
             "the earlier warnings about these ports no longer apply",
             name,
         )

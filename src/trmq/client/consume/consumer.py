@@ -345,7 +345,7 @@ class Consumer(Controls, Generic[V]):
         """
         logger.warning(
             "the offset of %s was moved from %d to %d by the broker, because it was reset or lay outside the queue: the consumer "
-            "continues at the new offset",
+            "continues at the new offset or before it, so messages may be delivered again",
             cache.queue,
             cache.pull_offset,
             to,

@@ -48,7 +48,7 @@ async def group_members(instance: Instance, group: str, route: TopicRoute, on_co
         for address, error in failures.items():
             logger.log(
                 log_level(error),
-                "the consumers of group %s could not be listed at %s, so this rebalance goes on without that broker's answer: %s",
+                "the consumers of group %s could not be listed at %s, so this rebalance lacks that broker's answer: %s",
                 group,
                 address,
                 error,

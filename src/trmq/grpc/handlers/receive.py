@@ -439,7 +439,7 @@ class Receive:
                     # A producer has stored a body that cannot be unpacked. The message gets no ack, so it comes again until it is a
                     # dead letter. In an ordered stream the later messages must not overtake it, so they are left out too.
                     log.warning(
-                        "group %s does not get %r: %s; the message is retried until it becomes a dead letter", lease.group, message, error
+                        "group %s does not get %r: %s; the message is not acknowledged, and is retried", lease.group, message, error
                     )
                     if self.plan.header.order or self.plan.is_lite:
                         break

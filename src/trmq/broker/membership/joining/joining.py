@@ -152,8 +152,8 @@ class Joining:
                 parse_address(address)
             except ConfigError:
                 raise CannotFollow(
-                    f"the master of broker {config.broker_name} cannot be reached: it has registered {address!r} at the name server, which "
-                    "is not an address of the form host:port; check brokerIP1 and brokerIP2 at the master"
+                    f"the master of broker {config.broker_name} cannot be reached: it has registered {address[:255]!r} at the name server, "
+                    "which is not an address of the form host:port; check brokerIP1, brokerIP2 and the ports at the master"
                 ) from None
         return ha, known is not None
 

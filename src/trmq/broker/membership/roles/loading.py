@@ -178,7 +178,7 @@ def _warn_of_unserved(opened: OpenStore) -> None:
         logger.warning(
             "trmq does not read %s/, so the compaction topics %s lack the messages that Apache's broker has removed from the commit log "
             "and keeps only in that directory. Read them from Apache's broker and send them again; then run `trmq store forget STORE "
-            "compaction`, which discards that directory",
+            "compaction`, which moves that directory aside",
             COMPACTION_LOGS,
             ", ".join(names[:10]),
         )

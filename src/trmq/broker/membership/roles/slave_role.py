@@ -264,7 +264,7 @@ class SlaveRole:
                     end = min(end, self._joining.master_end)
         await service.flush()
         await lost.forget()
-        logger.info("this slave has caught up after it cut off the damaged end of its commit log, so it may become the master again")
+        logger.info("this slave has caught up with its master after damage to its own files, so it may become the master again")
 
     # --- tables
 

@@ -341,7 +341,7 @@ class Sweep:
             # from the log, which keeps that message.
             if not self._is_empty(topic):
                 raise RemoteProtocolError(
-                    f"the cleanup keeps the topic {topic}, because it got a message during its removal", ResponseCode.SYSTEM_BUSY
+                    f"the topic {topic} got a message while the cleanup was removing it; that message is kept", ResponseCode.SYSTEM_BUSY
                 )
             config = broker.topics.table[topic]
             is_wanted = not self._is_unused(topic)
