@@ -561,8 +561,8 @@ def moved_as_far_as_needed(history: History) -> Witnesses:
     "When a slave copies its master's consumer offsets, it keeps an offset that a consumer committed at the slave, if the master has a "
     "lower offset or none. The slave also sends that offset to the master. But if the master's offset has changed since the slave's last "
     "copy on the same connection, the master's offset wins, so that the slave does not undo an operator's `trmq group reset` or an "
-    "application's seek. A new connection has no earlier copy, so at its first copy the higher offset wins. The slave saves the resulting "
-    "offset to disk.",
+    "application's seek. A new connection has no earlier copy, so at the first copy the slave keeps a higher offset that a consumer "
+    "committed at the slave, and that the master has not yet received. The slave saves the resulting offset to disk.",
     source=f"{OFFSETS}; ref:client#4.2",
     mutants=("a_slaves_commit_undoes_a_reset",),
     upstream="a slave overwrites its offsets with the master's",
