@@ -43,7 +43,8 @@ async def test_a_refused_set_changes_nothing(autojump_clock, capsys):
             assert await set_groups(mq, {"fileReservedTime": "9", key: value}, None) != 0
             assert words in capsys.readouterr().err
         assert await set_groups(mq, {"sendMessageThreadPoolNums": "4"}, "a") != 0
-        assert "has no effect" in capsys.readouterr().err
+        printed = capsys.readouterr()
+        assert ("has no effect" in printed.err, printed.out) == (True, ""), "a repeat would not help"
         with pytest.raises(ConfigError, match="no broker group b "):
             await set_groups(mq, {"fileReservedTime": "9"}, "b")
         made.lab.crash("a")

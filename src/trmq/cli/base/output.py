@@ -129,7 +129,7 @@ def _cell(value: object) -> str:
 def reader_left() -> None:
     """Block until the reader of standard output closes the pipe (`trmq consume orders | head`). Runs in a thread."""
     if sys.platform == "win32":
-        raise NotImplementedError("trmq cannot watch for a closed output pipe on Windows, which lacks the system call poll()")
+        raise AssertionError("Windows has no poll(), so `trmq consume` does not call this there")
     poll = select.poll()
     poll.register(sys.stdout.fileno(), 0)  # errors are always reported
     poll.poll()

@@ -74,6 +74,8 @@ async def set_groups(mq: Client, values: Mapping[str, str], broker: str | None) 
             # A broker has answered with a refusal, which gives the reason. After any other error, the outcome may be unknown.
             if isinstance(error, RemoteRefused):
                 return explain(RemoteRefused(error.code, f"{name}: {error.remark}{untouched}"))
+            if isinstance(error, ConfigError):  # such as a mistyped key, which no repeat would cure
+                return explain(ConfigError(f"{name}: {error}{untouched}"))
             print(f"{name}: the change may be incomplete{untouched}; repeat the command")
             return explain(error)
     return 0

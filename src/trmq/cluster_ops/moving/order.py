@@ -89,9 +89,9 @@ async def check_pause(groups: Groups, topics: Collection[str], takers: Iterable[
     if others := {broker.name for broker in takers if not broker.separates_routes}:
         raise ConfigError(
             "nothing was changed: --ordered pause keeps the message order by pausing sends, which only trmq's present release can do, "
-            f"but {listed(others)} runs Apache RocketMQ or an earlier trmq, and would receive some sends of {listed(topics)}; first add "
-            "trmq's broker groups with `--ordered later` (it leaves ordered topics to the drain), then drain all other broker groups in "
-            "one command with --ordered pause"
+            f"but {listed(others)} runs Apache RocketMQ or an earlier trmq, and would receive some sends of {listed(topics)}; first run "
+            "`trmq cluster add NEW --ordered later` for each new broker group (the ordered topics stay on the old groups for now), then "
+            "drain all old broker groups in one command with --ordered pause"
         )
     for broker in groups.values():
         for topic, readers in sorted((await readers_of([broker])).items()):

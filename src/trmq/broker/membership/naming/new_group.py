@@ -49,7 +49,8 @@ async def await_users(round_: Round, *, task_status: trio.TaskStatus[None]) -> N
         task_status.started()
         return
     logger.info(
-        "broker group %s stays out of the routes, so it gets no clients, until it has the users of broker group %s (awaitUsersOf)",
+        "broker group %s stays out of the routes, so it gets no clients, until it has the users of broker group %s (awaitUsersOf): "
+        "`trmq cluster add` copies them",
         config.broker_name,
         config.await_users_of,
     )
