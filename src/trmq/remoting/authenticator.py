@@ -30,7 +30,7 @@ CHECKED = "".join(("checked", " by the server"))  # an object that no decoder re
 the signature away."""
 NOT_SIGNED = "it is not signed"
 UNKNOWN_USER = "its user is unknown"
-NOT_CHECKED = f"this request was not checked, because for the previous request on this connection {NOT_AUTHENTICATED}"
+NOT_CHECKED = f"this request was not checked, because for the previous one {NOT_AUTHENTICATED}"
 
 
 @attrs.define

@@ -38,7 +38,7 @@ async def test_a_bug_in_a_background_flow_is_logged_for_its_client_and_ends_noth
             await trio.sleep(2 * TICK_S)
         bugs = take_logged_bugs(caplog)
         assert {(bug.exc_info[0], bug.getMessage()) for bug in bugs} == {
-            (ZeroDivisionError, "background work for client 'consumer' has failed")
+            (ZeroDivisionError, "background work for client 'consumer' has failed with an unexpected error; the server keeps running")
         }
         assert list(rig.proxy.service.sessions.values()) == sessions
         assert [conn for session in sessions for conn in session.links.connections()] == connections

@@ -15,7 +15,7 @@ def broker(rig, name):
 @pytest.mark.parametrize("shape", [{}, {"slaves": 1, "role": "sync_master"}], ids=["all-down", "slave-only"])
 async def test_a_broker_group_without_a_master_is_named_and_the_others_are_changed(autojump_clock, seed, shape):
     async with running(seed, groups=2, **shape) as rig:
-        admin, named = rig.admin, "is not changed at a, only at b: broker group a has no master now"
+        admin, named = rig.admin, r"is not changed at a \(it is changed only at b\): broker group a has no master now"
         await admin.create_group("g")
         await trio.sleep(15)
         await rig.cluster.kill("a-0")
@@ -32,7 +32,7 @@ async def test_a_broker_group_without_a_master_is_named_and_the_others_are_chang
 
 async def test_a_hung_master_does_not_delay_the_pause_at_the_others(autojump_clock, seed):
     async def pause():
-        with pytest.raises((RequestTimeout, ConnectionLost), match="group g is not changed at a, only at b"):
+        with pytest.raises((RequestTimeout, ConnectionLost), match=r"group g is not changed at a \(it is changed only at b\)"):
             await rig.admin.pause_group("g")
 
     async with running(seed, groups=2) as rig:

@@ -81,7 +81,7 @@ async def test_the_grpc_proxy_asks_no_fenced_broker_for_users(autojump_clock) ->
         assert b"brokerId=1" in bytes((await access._ask(RequestCode.GET_BROKER_CONFIG, {})).body)
         await mark(standby, generation=4, is_standby=True)
         await trio.sleep(KEPT_S)
-        with pytest.raises(ConnectionLost, match="no broker"):
+        with pytest.raises(ConnectionLost, match="no usable broker"):
             await access._ask(RequestCode.GET_BROKER_CONFIG, {})
 
 
