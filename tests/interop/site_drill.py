@@ -21,7 +21,7 @@ import sys
 import tempfile
 import traceback
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from datetime import datetime
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -218,10 +218,12 @@ class Drill(Unnoticed):
                             found.setdefault(f"{one.name} {consumer} {way}", []).append(str(send))
             return found
 
-        with suppress(NotInTime):
+        # A second look after a successful wait could find a send that its client has only just printed, and that is still on its way.
+        try:
             wait_until(lambda: not missed(), "the consumers have all messages", DELIVERY_S, 0.2)
-        for who, cases in missed().items():
-            self._report("missed", who, cases)
+        except NotInTime:
+            for who, cases in missed().items():
+                self._report("missed", who, cases)
 
     @contextmanager
     def _reporting(self, kind: str) -> Iterator[None]:
