@@ -16,7 +16,7 @@ from support.source_tree import ROOT, Source, circle, import_edges, import_graph
 VALUES = {"host", "errors", "message", "message_filter", "record", "config", "broker_roles", "key_window", "credentials", "structuring"}
 VALUES |= {"inner_batch", "kernel", "option_names", "pacing", "progress_log", "disk_meter", "usage", "generations", "group_counts"}
 VALUES |= {"damage_report"}
-VALUES |= {"remedies", "bucket", "guesses"}
+VALUES |= {"remedies", "bucket", "guesses", "crowding"}
 VALUES |= {"client_times", "file_seal"}
 """Modules that every room may use."""
 WAITING = {"watermark", "signals", "nursery", "durable_file"}
@@ -41,6 +41,7 @@ ARROWS: dict[str, set[str]] = {
     "usage": set(),
     "bucket": set(),
     "guesses": {"bucket"},
+    "crowding": set(),
     "generations": set(),
     "group_counts": set(),
     "structuring": set(),
@@ -81,7 +82,7 @@ ARROWS["cli"] |= {"testing", "plain_text"}
 ARROWS["metrics"] = VALUES | {"wire", "remoting", "log", "replica", "route", "broker", "controller", "real_host"}
 ARROWS["metrics"] |= {"survey", "durable_file", "store_layout"}
 ARROWS["cli"] |= {"metrics"}
-ARROWS["tls"] = {"host", "errors", "config", "wire"}
+ARROWS["tls"] = {"host", "errors", "config", "wire", "crowding"}
 ARROWS |= {room: ARROWS[room] | {"tls"} for room in ("replica", "controller", "route", "broker", "cli", "testing", "entry", "__init__")}
 ARROWS["grpc"] = VALUES | WAITING | {"wire", "remoting", "tls", "client", "broker"}  # of the broker only the policies
 ARROWS |= {room: ARROWS[room] | {"grpc"} for room in ("cli", "testing")}

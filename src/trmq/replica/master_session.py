@@ -15,11 +15,11 @@ Source: ref:ha#1; `DefaultHAService`, `DefaultHAConnection`. Upholds P-HA-2, P-H
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping
 
 import attrs
 
+from trmq.common.crowding import oldest_of_busiest_ip
 from trmq.config import BrokerConfig
 from trmq.errors import TooManyFiles
 from trmq.host import Address, Buffer
@@ -73,7 +73,7 @@ class MasterSession:
         self.silence_s = config.ha_housekeeping_interval / 1000
         self.heartbeat_at = now + self.heartbeat_s
         self.deadline = now + (min(self.silence_s, SHOW_TOKEN_S) if needs_token else self.silence_s)
-        """The driver closes the connection at this time. Received bytes move it."""
+        """The driver closes the connection at this time. Received bytes move it, unless the peer owes its token."""
         self.bytes_sent = 0
         self.skipped = 0
         """The offset at which an empty slave begins; 0 for any other slave. That slave gets no frame while an answer waits for an
@@ -92,6 +92,11 @@ class MasterSession:
         where = f"{self.peer[0]}:{self.peer[1]}"
         return where if self.identity is None else f"{where} (id {self.broker_id}, {self.identity.address})"
 
+    @property
+    def owes_token(self) -> bool:
+        """Whether the peer needs a token, and has not shown it yet."""
+        return self.needs_token and self.identity is None
+
     def begin(self) -> None:
         """Choose the first offset to send, after the first report. Raises `PeerRefused`."""
         log = self._log
@@ -105,7 +110,7 @@ class MasterSession:
             self._progress_at = now
         elif now - self._progress_at > STALLED_SILENCES * self.silence_s:
             raise PeerRefused(f"it is connected but has written nothing for {now - self._progress_at:.0f} s: check its disk")
-        if self.deadline < now + self.silence_s * SILENCE_SHARE_MIN:
+        if not self.owes_token and self.deadline < now + self.silence_s * SILENCE_SHARE_MIN:
             self.deadline = now + self.silence_s
 
     def next_frame(self, now: float) -> tuple[bytes, memoryview] | None:
@@ -199,8 +204,8 @@ class MasterSessions:
         needs_token = self.config.needs_ha_token(peer[0]) or without_token >= UNIDENTIFIED_MAX
         if needs_token and len(unidentified) >= UNIDENTIFIED_MAX and not self._tokens.expected(now):
             raise PeerRefused(self._why_token(peer[0]))
-        if needs_token and len(unidentified) >= UNIDENTIFIED_MAX + LATECOMERS_MAX and not self._free_a_place():
-            raise PeerRefused(self._why_token(peer[0]))
+        if needs_token and len(unidentified) >= UNIDENTIFIED_MAX + LATECOMERS_MAX:
+            self._free_a_place()
         self._accepted += 1
         end = self.new_end(self.config.ha_transfer_batch_size)
         session = MasterSession(self.config, self.log, end, peer, self._accepted, now, needs_token=needs_token)
@@ -209,22 +214,18 @@ class MasterSessions:
             self.replicas.report(None, peer[0], session.number, -1)
         return session
 
-    def _free_a_place(self) -> bool:
-        """Drop one peer that has yet to show its token: the oldest at the address with the most such peers. False if there is none.
+    def _free_a_place(self) -> None:
+        """Drop one peer that owes its token: the oldest at the address with the most such peers.
 
         Peers that connect again and again could otherwise hold all places, and keep the expected slave out. An address that has asked for
         a token comes last, because that slave's TLS handshake may be under way.
         """
-        waiting = [session for session in self._sessions if session.needs_token and session.identity is None]
-        if not waiting:
-            return False
+        waiting = [session for session in self._sessions if session.owes_token]
         slaves_addresses = self._tokens.askers(self.clock())
         waiting = [session for session in waiting if session.peer[0] not in slaves_addresses] or waiting
-        ((crowded, _),) = Counter(session.peer[0] for session in waiting).most_common(1)
-        oldest = next(session for session in waiting if session.peer[0] == crowded)
+        oldest = oldest_of_busiest_ip({session: session.peer[0] for session in waiting})
         self.disconnect(oldest, "it has shown no token, and a newer connection needs its place")
         self.close(oldest)
-        return True
 
     def receive(self, session: MasterSession, data: Buffer) -> bool:
         """Take bytes from a peer. True after its first report: the driver begins to send. Raises `PeerRefused`."""
@@ -260,7 +261,7 @@ class MasterSessions:
         if session in self._sessions:
             del self._sessions[session]
             # This peer has never counted. `on_members` asks the name servers, which a peer without credentials must not cause.
-            if session.needs_token and session.identity is None:
+            if session.owes_token:
                 return
             self.replicas.leave(session.broker_id, session.peer[0], session.number)
             self.on_lag()

@@ -6,8 +6,9 @@ loses its oldest one.
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import Generic, TypeVar
+
+from trmq.common.crowding import oldest_of_busiest_ip
 
 T = TypeVar("T")
 TOKEN_LIFE_S = 30.0
@@ -28,8 +29,8 @@ class Tokens(Generic[T]):
         assert room >= 1
         out = {known: (until, one, asker) for known, (until, one, asker) in self._out.items() if until > now and one != slave}
         while len(out) >= room:
-            ((most, _),) = Counter(asker for _, _, asker in out.values()).most_common(1)
-            del out[next(known for known, (_, _, asker) in out.items() if asker == most)]
+            askers = {known: asker for known, (_, _, asker) in out.items()}
+            del out[oldest_of_busiest_ip(askers)]
         self._out = out | {token: (now + TOKEN_LIFE_S, slave, ip)}
 
     def take(self, token: int, now: float) -> T | None:

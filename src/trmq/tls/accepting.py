@@ -12,12 +12,12 @@ Source: ref:features#5.3; `NettyRemotingServer.TlsModeHandler`.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
 
 import trio
 
+from trmq.common.crowding import oldest_of_busiest_ip
 from trmq.host import Buffer, Host, close_and_take
 from trmq.wire.proxy_protocol import NOT_TRUSTED, begins_header
 
@@ -114,8 +114,7 @@ class Acceptor:
     def _make_room(self) -> None:
         """At `HANDSHAKES_MAX`, cancel the oldest handshake of the ip that has the most."""
         if len(self._begun) >= HANDSHAKES_MAX:
-            ((most, _),) = Counter(self._begun.values()).most_common(1)
-            oldest = next(scope for scope, ip in self._begun.items() if ip == most)
+            oldest = oldest_of_busiest_ip(self._begun)
             del self._begun[oldest]
             oldest.cancel()
 

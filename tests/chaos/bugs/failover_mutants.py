@@ -79,7 +79,12 @@ def any_peer_is_a_slave(patch: Patch) -> None:
 @bug("P-HA-10", stories=("crowd_at_the_replication_port",))
 def strangers_take_all_places(patch: Patch) -> None:
     """The master refuses an admitted slave if other peers have filled the connection limit."""
+
+    def refuse(self: master_session.MasterSessions) -> None:
+        raise master_session.PeerRefused("all places are taken")
+
     patch.setattr(master_session, "LATECOMERS_MAX", 0)
+    patch.setattr(master_session.MasterSessions, "_free_a_place", refuse)
 
 
 @bug("P-RT-8", stories=("masters_fall_in_turn",))

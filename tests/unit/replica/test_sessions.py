@@ -90,6 +90,16 @@ def test_unidentified_peers_do_not_keep_a_slave_out() -> None:
     assert rig.connect(token + encode_report(0)).broker_id == 1
 
 
+def test_only_a_whole_token_gives_a_peer_more_time() -> None:
+    rig = Rig(ha_token_required=True)
+    greeting = rig.token() + encode_report(0)
+    session = rig.master.accept(PEER)
+    rig.master.receive(session, greeting[:1])
+    assert session.deadline == SHOW_TOKEN_S
+    rig.master.receive(session, greeting[1:])
+    assert session.deadline == session.silence_s > SHOW_TOKEN_S
+
+
 @pytest.mark.parametrize("addresses", [1, 250])
 def test_peers_without_a_token_make_room_before_the_expected_slave_does(addresses) -> None:
     rig, changes = Rig(ha_token_required=True), []
