@@ -19,6 +19,7 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.durability import cleaner
 from trmq.log.durability.cleaner import Cleaner
+from trmq.log.index import key_search
 from trmq.log.index.key_index import KeyIndex
 from trmq.log.reader import StoreReader
 
@@ -141,13 +142,17 @@ def any_hour_will_do(patch: Patch) -> None:
 @bug("P-IDX-1", stories=("asked_by_key",))
 def index_wrong_topic(patch: Patch) -> None:
     """A query returns a message of another topic if topic and key together have the same hash."""
-    wrap(patch, reader, "_has_key", lambda original, record, topic, key: any(original(record, name, key) for name in ("Aa", "BB", "C")))
+
+    def has_key(original: Any, record: memoryview, topic: str, key: str) -> bool:
+        return any(original(record, name, key) for name in ("Aa", "BB", "C"))
+
+    wrap(patch, key_search, "_has_key", has_key)
 
 
 @bug("P-IDX-1", "P-IDX-3", stories=("asked_by_key",))
 def collision_is_shown(patch: Patch) -> None:
     """A query returns the index's candidates without checking their records (ref:store#S10)."""
-    patch.setattr(reader, "_has_key", lambda record, topic, key: True)
+    patch.setattr(key_search, "_has_key", lambda record, topic, key: True)
 
 
 @bug("P-IDX-3", stories=("asked_by_key",))
