@@ -312,18 +312,19 @@ def test_an_earlier_release_keeps_its_pods_until_one_value_protects_it(kubernete
     kubernetes.namespace("earlier")
     kubernetes.secret("earlier", "users", USERS)
     chart = unpack(BEFORE_PROTECTION, tmp_path, "deploy/helm/trmq") / "deploy/helm/trmq"
-    kubernetes.helm("earlier", "install", "mq", chart, values=WITH_USERS)
+    values = WITH_USERS | {"image": {"tag": "fixed"}}  # by default, each version of the chart names another image
+    kubernetes.helm("earlier", "install", "mq", chart, values=values)
     before = specs()
     assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values")
     assert specs() == before
-    assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, values=WITH_USERS)
+    assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, values=values)
     assert specs() == before, "the first upgrade has not marked it as a new release"
 
     assert "protection=on" not in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values", "--set=protection=on")
     assert kubernetes.configs("earlier").protection == PROTECTED
     before["mq-namesrv"]["template"]["spec"]["containers"][0]["args"].insert(2, "--set=clusterAuthenticationEnabled=true")
     assert without_variables(specs()) == without_variables(before), "it is a rolling update"
-    kubernetes.helm("earlier", "upgrade", "mq", CHART, values=WITH_USERS)
+    kubernetes.helm("earlier", "upgrade", "mq", CHART, values=values)
     assert kubernetes.configs("earlier").protection == PROTECTED
 
 
