@@ -167,7 +167,7 @@ async def test_what_a_filter_rejects_is_kept_until_the_commit_but_is_no_lag(auto
             assert await lab.brokers["a"].opened.retention.held_from() < lab.brokers["a"].store.max_phy
             assert await lag_of(mq, "audit") == 0
             lines, _ = await drain(mq, ordered=Ordered.pause)
-        assert "sends to orders go on" in lines.said
+        assert "sends to orders are resumed" in lines.said
 
 
 @pytest.mark.parametrize("rule", [{}, {UNTIL_READ: "audit"}])
