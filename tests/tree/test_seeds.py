@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import re
 import shlex
 import subprocess
@@ -13,6 +14,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.internal.conjecture import providers
+from hypothesis.internal.conjecture.data import ConjectureData
 
 from support.source_tree import ROOT
 
@@ -46,7 +48,8 @@ def test_hypothesis_and_trio_make_choices(case: str) -> None:
 
 def test_the_imported_modules_do_not_change_the_examples() -> None:
     """If this fails, a new Hypothesis collects their literals in another way: see `pytest_configure` in conftest.py."""
-    assert not list(providers.HypothesisProvider(None)._local_constants)
+    data = ConjectureData(random=random.Random(0))
+    assert not list(providers.HypothesisProvider(data)._local_constants)
 
 
 def choices(*words: str, ci: str = "") -> list[tuple[str, str, str]]:

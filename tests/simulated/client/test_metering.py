@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from importlib.metadata import version
 from typing import Any
 
 import pytest
 import trio
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from packaging.version import Version
 from trio.testing import MockClock
 
 import trmq
@@ -76,7 +78,8 @@ async def test_a_failed_send_counts_once_with_its_error(autojump_clock: MockCloc
             await producer.send("T", b"x")
     common = {"messaging.system": "rocketmq", "messaging.operation.name": "send", "messaging.operation.type": "send", TOPIC: "T"}
     assert [(point.attributes, point.value) for point in readings.points(SENT)] == [(common, 1), (common | {"error.type": "SendFailed"}, 1)]
-    assert tuple(readings.points(SENDING)[0].explicit_bounds) == metering.BUCKETS_S
+    if Version(version("opentelemetry-sdk")) >= Version("1.30"):  # older ones take buckets only from a view
+        assert tuple(readings.points(SENDING)[0].explicit_bounds) == metering.BUCKETS_S
 
 
 @pytest.mark.parametrize("options", [{}, {"orderly": True}, {"duplicate_window": 10}, {"decode": bytes}], ids=str)
