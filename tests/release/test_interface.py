@@ -8,9 +8,7 @@ from release.interface import NEEDED_PATHS, breaks
 from support.releases import COMMITS, LAST_RELEASE, unpack
 from support.source_tree import ROOT
 
-ACCEPTED: dict[str, str] = {
-    "trmq.client.client.Client.consumer(prefetch_bytes): Parameter default was changed": "The same number has only got a name."
-}
+ACCEPTED: dict[str, str] = {}
 """A line of the comparison -> why no program breaks. griffe also reports a default that has only got a name. A release empties this."""
 PLANTED = [
     ("src/trmq/__init__.py", "    from .tls import Tls\n", "", "trmq.Tls is gone"),
