@@ -38,6 +38,6 @@ def test_each_kind_of_message_reaches_each_kind_of_consumer(tmp_path):
 
 
 def test_a_failover_loses_nothing_and_keeps_the_order(tmp_path):
-    """These masters announce no marks, so an open send may fail or be stored twice."""
+    """An open send may fail or be stored twice, because the masters of some releases announce no marks."""
     findings = own_failovers.play(released(tmp_path, "vote", groups=2), ("kill", "stop"), timeout=30)
     assert [(row["lost"], row["out of order"]) for row in findings.values()] == [(0, 0), (0, 0)]
