@@ -13,7 +13,7 @@ import pytest
 
 from support.source_tree import ROOT
 
-COMMITS = {"0.2.0": "d965ec71", "0.3.0": "b0b39ae6", "0.4.0": "e7b79d42", "0.5.0": "f21a58f1"}
+COMMITS = {"0.2.0": "d965ec71", "0.3.0": "b0b39ae6", "0.4.0": "e7b79d42", "0.5.0": "0706541f"}
 """Version -> its commit, the oldest first. Several commits call themselves 0.1.0, so tests name those directly."""
 LAST_RELEASE = list(COMMITS.values())[-1]
 
