@@ -113,7 +113,7 @@ def main(rounds):
         pass
     best = {}
     with tempfile.TemporaryDirectory() as folder:
-        server = Server(Path(folder)).start()
+        server = Server(Path(folder), flushDiskType="ASYNC_FLUSH").start()
         try:
             with trmq.sync.connect(server.name_server) as mq, mq.producer() as producer:
                 for _ in range(BACKLOG // 100):

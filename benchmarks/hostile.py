@@ -326,6 +326,8 @@ def start(folder: Path, ports: Ports) -> ServerProcess:
         "-m",
         "trmq",
         "serve",
+        "--flush",
+        "async",
         "--store",
         str(folder / "store"),
         "--log-file",

@@ -109,7 +109,7 @@ def other_member(folder: Path) -> Iterator[tuple[str, str]]:
     """Run the other broker. Gives its address and that of its name server."""
     words = f"serve --broker-name a --listen-port 0 --namesrv-port 0 --set haListenPort=0 --set mappedFileSizeCommitLog={SEGMENT_BYTES}"
     ready = r"broker\[a, (\S+)\].* name server is (\S+),"
-    with ServerProcess([*TRMQ, *words.split(), "--store", folder / "store"], folder).start() as server:
+    with ServerProcess([*TRMQ, *words.split(), "--flush", "async", "--store", folder / "store"], folder).start() as server:
         yield re.findall(ready, server.line(ready))[0]
 
 
@@ -121,6 +121,7 @@ async def measure(folder: Path, other: str, names: str, options: argparse.Namesp
         namesrv_addr=names,
         listen_port=0,
         ha_listen_port=0,
+        flush_disk_type="ASYNC_FLUSH",
         mapped_file_size_commit_log=SEGMENT_BYTES,
         duplicate_window_keys=options.window,
     )

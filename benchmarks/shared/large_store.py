@@ -40,7 +40,7 @@ def large_broker(topics: int, groups: int) -> Iterator[Server]:
         "subscriptionGroup": {"subscriptionGroupTable": {group: {"groupName": group} for group in retry_topics.values()}},
         "consumerOffset": {"offsetTable": offsets},
     }
-    with TemporaryDirectory(prefix="bench-") as folder, Server(Path(folder), **FILES) as server:
+    with TemporaryDirectory(prefix="bench-") as folder, Server(Path(folder), flushDiskType="ASYNC_FLUSH", **FILES) as server:
         (server.store / "config").mkdir(parents=True)
         for name, table in tables.items():
             (server.store / "config" / f"{name}.json").write_text(json.dumps(table))

@@ -80,7 +80,7 @@ def serve_both(kind: Kind, cluster: Cluster) -> ServerProcess:
     """Start `trmq serve` with both ports chosen."""
     cluster.choose_ports()
     places = ["--store", str(cluster.store), "--listen-port", str(cluster.port), "--namesrv-port", str(cluster.ns_port)]
-    command = [kind.python, "-m", "trmq", "serve", *places, "--set", "mappedFileSizeCommitLog=268435456"]
+    command = [kind.python, "-m", "trmq", "serve", *places, "--flush", "async", "--set", "mappedFileSizeCommitLog=268435456"]
     node = ServerProcess(command, cluster.folder / "serve", {})
     kind.apply(node)
     node.start()

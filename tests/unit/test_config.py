@@ -289,6 +289,11 @@ def test_any_text_is_read_or_refused(text: str) -> None:
         load_broker(text)
 
 
+def test_a_broker_flushes_before_it_acknowledges_unless_told_otherwise() -> None:
+    assert load_broker().config.flush_disk_type == "SYNC_FLUSH"
+    assert load_broker("flushDiskType=ASYNC_FLUSH").config.flush_disk_type == "ASYNC_FLUSH"
+
+
 def test_the_page_of_all_keys_is_current() -> None:
     assert config_page.PAGE.read_text() == config_page.text(), "write it anew: python tests/support/config_page.py"
 

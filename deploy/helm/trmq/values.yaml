@@ -15,7 +15,7 @@ zoneSpread: preferred
 
 # Protects a release whose brokers have users (authenticationEnabled=true):
 #   * The name servers take changes only from the servers and the operator. They get the brokers' users, and the proxy the brokers' secret.
-#   * The brokers get flushDiskType=SYNC_FLUSH and consoleLoginRequired=true.
+#   * The brokers get consoleLoginRequired=true.
 # Your own keys in `config`, `env` and `envSecret` win over these, but only `off` opens the name servers. The image must be 0.5.0 or newer.
 #
 # `auto` protects a new release as soon as an installation or an upgrade finds users. A release that was installed without this value, or

@@ -2,7 +2,7 @@
 
 The keys have Apache's names. Times are milliseconds unless the key or its description says otherwise. Sizes are bytes.
 Where trmq differs from Apache 5.4.0 on purpose: `listenPort` is 10911 (the default of every tool, Apache's own is 6888),
-and `bindAddress` is loopback unless `bindAddress` or a reachable `brokerIP1` says otherwise.
+`flushDiskType` is SYNC_FLUSH, and `bindAddress` is loopback unless `bindAddress` or a reachable `brokerIP1` says otherwise.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class BrokerConfig(MachineConfig):
     max_index_num: int = f.whole(20_000_000, "number of entries in one file of the message key index", 2)
     message_index_enable: bool = f.flag(True, "index messages by message key")
     flush_disk_type: str = f.choice(
-        "ASYNC_FLUSH",
+        "SYNC_FLUSH",
         ("ASYNC_FLUSH", "SYNC_FLUSH"),
         "answer a send before (ASYNC_FLUSH) or after (SYNC_FLUSH) its message is flushed to disk",
     )

@@ -28,7 +28,7 @@ class ClusterShape:
     groups: int = 1
     slaves: int = 1
     role: str = "sync_master"
-    flush: str = "async"
+    flush: str = "sync"
     settings: Mapping[str, object] = attrs.field(factory=dict)
     mode: Mode = "manual"
     standbys: int = 0

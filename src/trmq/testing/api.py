@@ -55,8 +55,9 @@ def single(settings: dict[str, Any]) -> ClusterShape:
     """The shape of a cluster with one broker.
 
     The broker is called "broker-a", not "a". A broker's name is not available as a topic's name, and tests often want the topic "a".
+    Its disk is in memory, so it has no flush to wait for.
     """
-    return ClusterShape(slaves=0, role="async_master", settings={"brokerName": "broker-a", **settings})
+    return ClusterShape(slaves=0, role="async_master", flush="async", settings={"brokerName": "broker-a", **settings})
 
 
 def cluster(

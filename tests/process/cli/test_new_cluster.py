@@ -72,12 +72,12 @@ def test_each_protection_is_on_unless_a_flag_declines_it(flags, expected):
     assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == expected
 
 
-def test_a_machines_file_without_the_protections_keeps_its_meaning():
+def test_a_machines_file_of_an_older_release_gets_the_synchronous_flush():
     init()
     file = TOP / "mq1/trmq.conf"
     file.write_text(re.sub(r"(?m)^(clusterAuthenticationEnabled|consoleLoginRequired|flushDiskType)=.*", "", file.read_text()))
     config = loaded("mq1").config
-    assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == (False, False, "ASYNC_FLUSH")
+    assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == (False, False, "SYNC_FLUSH")
 
 
 def test_a_second_init_changes_nothing():

@@ -108,7 +108,7 @@ class Configs(NamedTuple):
 
 
 PROTECTED = (True, (OPERATOR, BROKERS), (BROKERS,), "SYNC_FLUSH", True)
-UNPROTECTED = (False, (), (), "ASYNC_FLUSH", False)
+UNPROTECTED = (False, (), (), "SYNC_FLUSH", False)
 
 
 def configs_of(workloads: list[dict], secrets: Secrets) -> Configs:

@@ -31,7 +31,9 @@ def topic_fields(topic: str, **changes: object) -> dict[str, object]:
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    server = Server(tmp_path_factory.mktemp("bad"), autoCreateTopicEnable="false", mappedFileSizeCommitLog=16 * MIB).start()
+    """Garbage closes a connection at once. Only under ASYNC_FLUSH has a send before it got its answer by then."""
+    settings = {"autoCreateTopicEnable": "false", "mappedFileSizeCommitLog": 16 * MIB, "flushDiskType": "ASYNC_FLUSH"}
+    server = Server(tmp_path_factory.mktemp("bad"), **settings).start()
     assert server.ask(CREATE_TOPIC, topic_fields(server.topic)).code == 0
     for n in range(40):
         assert server.put(b"before %d" % n, n % 4).code == 0

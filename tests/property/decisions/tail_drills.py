@@ -146,7 +146,8 @@ async def copy_from_an_elected_master(dice):
     ends = [own.phy_offset + own.size]
     frames_until_election = dice.randint(1, 12)
     master = MasterAddress(("127.0.0.1", 1), "master", token=1, epoch=1)
-    session = EpochSession(BrokerConfig(), log.store.log, master, ends[0], lambda: 0.0, lambda: frames_until_election > 0)
+    config = BrokerConfig(flush_disk_type="ASYNC_FLUSH")
+    session = EpochSession(config, log.store.log, master, ends[0], lambda: 0.0, lambda: frames_until_election > 0)
     session.sync_flush = True
     confirm = 0
     while missing:

@@ -31,6 +31,7 @@ CONFIG: dict[str, Any] = {
     "mapped_file_size_consume_queue": 2000,
     "max_hash_slot_num": 500,
     "max_index_num": 2000,
+    "flush_disk_type": "ASYNC_FLUSH",  # a test of the flush asks for SYNC_FLUSH
 }
 
 

@@ -96,7 +96,8 @@ async def synchronous_pair() -> AsyncIterator[tuple[Broker, Task, Client]]:
     async with running("other") as lab:
 
         async def program(host: SimHost) -> None:
-            lab.brokers["a"] = Broker(host, BrokerConfig(**SMALL, broker_name="a", broker_role="SYNC_MASTER", flush_disk_type="SYNC_FLUSH"))
+            keys = SMALL | {"broker_name": "a", "broker_role": "SYNC_MASTER", "flush_disk_type": "SYNC_FLUSH"}
+            lab.brokers["a"] = Broker(host, BrokerConfig(**keys))
             async with trio.open_nursery() as nursery:
                 await nursery.start(lab.brokers["a"].run)
                 await started.send(*nursery.child_tasks)

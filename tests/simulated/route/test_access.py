@@ -218,13 +218,10 @@ async def test_a_file_that_brokers_share_switches_nothing_on(autojump_clock):
         assert (await pool(lab).request(AT, *PUT)).code == 0
 
 
-OLDER = ["clusterAuthenticationEnabled=true", "consoleLoginRequired=true", "flushDiskType=SYNC_FLUSH"]
+OLDER = ["clusterAuthenticationEnabled=true", "consoleLoginRequired=true"]
 
 
-@pytest.mark.parametrize(
-    ("names", "keys", "advised"),
-    [({}, SECURED, OLDER), ({}, SECURED | {"flush_disk_type": "SYNC_FLUSH"}, OLDER[:2]), (PROTECTED, SECURED, []), ({}, {}, [])],
-)
+@pytest.mark.parametrize(("names", "keys", "advised"), [({}, SECURED, OLDER), (PROTECTED, SECURED, []), ({}, {}, [])])
 async def test_the_status_says_what_an_older_cluster_with_users_should_add(autojump_clock, names, keys, advised):
     async with cluster(names=names) as lab:
         await lab.start_broker("a", **keys)

@@ -23,7 +23,7 @@ class Rig:
     """A log of 1500 zeros in segments of 1024, for a master or for a slave."""
 
     def __init__(self, **settings: Any) -> None:
-        self.now, self.config = 0.0, BrokerConfig(**settings)
+        self.now, self.config = 0.0, BrokerConfig(**{"flush_disk_type": "ASYNC_FLUSH"} | settings)
         self.log: Any = SimpleNamespace(min_phy=0, max_phy=1500, segment_size=1024, segments=[0, 1024])
         self.log.checked = SimpleNamespace(run=lambda at, size: memoryview(bytes(size)))
         self.log.blocks = SimpleNamespace(just_written=lambda at, size: None)

@@ -28,7 +28,7 @@
   "replicas" $.Values.broker.voters
   "args" $args
   "ports" $ports
-  "protection" (dict "prefix" "TRMQ_" "defaults" (dict "FLUSH_DISK_TYPE" "SYNC_FLUSH" "CONSOLE_LOGIN_REQUIRED" "true"))
+  "protection" (dict "prefix" "TRMQ_" "defaults" (dict "CONSOLE_LOGIN_REQUIRED" "true"))
   "preStopSeconds" (and $.Values.grpc.enabled (dig "preStopSeconds" 10 $.Values.grpc) | int)
   "backupClaim" (include "trmq.backupClaim" $)
 ) }}

@@ -29,7 +29,7 @@ FILES = {
             "brokerName": "broker-a",
             "brokerId": 0,
             "brokerRole": "ASYNC_MASTER",
-            "flushDiskType": "ASYNC_FLUSH",
+            "flushDiskType": "SYNC_FLUSH",
             "fileReservedTime": 48,
             "deleteWhen": "04",
         }.items()

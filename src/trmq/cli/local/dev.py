@@ -52,7 +52,7 @@ def dev(
     console_allow_deletions: bool = False,
     console_read_only: bool = False,
     folder: Path | None = None,
-    flush: Literal["sync", "async"] = "async",
+    flush: Literal["sync", "async"] = "sync",
     restart: Switch = True,
     set: Settings = None,
 ) -> int:

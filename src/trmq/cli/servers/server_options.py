@@ -91,7 +91,7 @@ SERVERS = {
         ),
         Option("--groups N", "Run N broker groups, each in a process of its own, to use N cores. auto: one for each core."),
         Option("--role", "A slave finds its master through the name servers, or by haMasterAddress.", "brokerRole", choices=ROLE_WORDS),
-        Option("--flush", "Answer a send before (async) or after (sync) it is on disk.", "flushDiskType", choices=FLUSHES),
+        Option("--flush", "Answer a send after (sync, the default) or before (async) it is on disk.", "flushDiskType", choices=FLUSHES),
         Option("--listen-port PORT", "Port for clients. Default: 10911; 0 picks a free port.", "listenPort", int),
         Option("--namesrv-port PORT", "Port of the name server in this process. Default: 9876; 0 picks a free port.", type=int),
         Option("--grpc-port PORT", "Port for the gRPC clients of RocketMQ 5, usually 8081; 0 picks a free port.", "grpcServerPort", int),

@@ -40,8 +40,4 @@ def protection_advice(reports: Sequence[BrokerReport], listings: Sequence[Listin
         return []
     if any(config.get("consoleLoginRequired") != "true" for config in configs):
         advice.append("a console shows topics and groups without a login: add consoleLoginRequired=true to each broker's file")
-    if any(config.get("flushDiskType") == "ASYNC_FLUSH" for config in configs):
-        advice.append(
-            "a power cut of most brokers at once can lose acknowledged messages: add flushDiskType=SYNC_FLUSH to each broker's file"
-        )
     return advice
