@@ -208,6 +208,12 @@ groups:
         annotations:
           summary: The limit {{ $labels.limit }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
           runbook: docs/reference/alerts.md
+      - alert: TrmqTransactionUndecided
+        expr: trmq_undecided_transaction_age_seconds > 600
+        labels: {severity: warning}
+        annotations:
+          summary: A transaction at {{ $labels.instance }} has been open for {{ $value | humanizeDuration }}.
+          runbook: docs/reference/alerts.md
       - alert: TrmqClockSkewed
         expr: abs(trmq_clock_skew_seconds) > 5
         for: 5m

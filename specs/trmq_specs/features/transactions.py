@@ -3,7 +3,7 @@
 A producer sends a half message (a message that consumers cannot see yet), runs its own local transaction, and then commits or rolls back
 the message (ref:features#1). Consumers receive the message only after a commit. If the broker gets neither a commit nor a rollback, it asks
 a producer of the same producer group for the outcome. This request is called a *check*. The broker repeats the check until it gets an
-outcome, or has reached its maximum number of checks.
+outcome, with pauses that grow to an hour. It gives up only if an operator has set a maximum number of checks, `transactionCheckMax`.
 
 A transaction ends only once, even if the producer's commit or the answer to a check is repeated or lost, and even if the end of the
 broker's commit log is lost.
@@ -19,8 +19,8 @@ source code.
   stored more than once (P-DUP-R4).
 - trmq promises nothing for a half message (the message of a transaction, before its commit) whose send was not answered with SEND_OK, or
   that a fault has removed from the commit log of every broker.
-- The message of a transaction may never be delivered if its producers reported no outcome although the broker asked transactionCheckMax
-  times, or if they were disconnected for fileReservedTime.
+- The message of a transaction may never be delivered if an operator has set transactionCheckMax, and the transaction's producers reported
+  no outcome although the broker asked that many times.
 - trmq promises no order between transactions, other than the order in which the broker commits them.
 - A committed message may reach its topic more than once, in spite of P-TXN-3, if the broker has no key index (`messageIndexEnable=false`),
   and a crash has kept the committed message but lost its op record. The op record is the record that marks the transaction as finished.
@@ -44,6 +44,9 @@ EARLY_S = 0.1
 """The tolerance for an early check, because requests and answers take time."""
 LATE_S = 1.0
 """The allowed lateness of a check."""
+STEADY_CHECKS = 15
+GROWTH = 1.25
+PAUSE_MAX_S = 3600
 
 
 @event
@@ -82,7 +85,7 @@ class TransactionBegan(FeatureEvent):
     """A half message got SEND_OK at a broker that meets no fault but restarts. P-TXN-5 to P-TXN-7 judge only such transactions.
 
     `wait_s` is transactionTimeOut, or the wait that the message names. The next fields are transactionTimeOut,
-    transactionCheckInterval, transactionCheckMax and fileReservedTime.
+    transactionCheckInterval and transactionCheckMax, which is 0 if it is not set.
     """
 
     id: str
@@ -90,7 +93,6 @@ class TransactionBegan(FeatureEvent):
     timeout_s: float
     interval_s: float
     checks_max: int
-    absence_max_s: float
     at: float
 
 
@@ -165,24 +167,28 @@ class OpenTransactions:
 
     def earliest_check(self, id: str) -> float:
         began = self.began[id]
-        return self.checked_at[id][-1] + began.interval_s if self.checked_at[id] else began.at + began.wait_s
+        if not (checked_at := self.checked_at[id]):
+            return began.at + began.wait_s
+        may_have_restarted = self.left_at >= checked_at[-1]
+        return checked_at[-1] + (began.interval_s if may_have_restarted else pause_s(began, len(checked_at)))
 
     def latest_check(self, id: str) -> float:
         """It is `inf` while no producer is connected."""
         began = self.began[id]
         if self.checked_at[id]:
-            return max(self.checked_at[id][-1], self.connected_at) + began.interval_s
+            checks = len(self.checked_at[id]) + self.departures[id]
+            last = self.left_at if self.departures[id] and self.left_at > self.checked_at[id][-1] else self.checked_at[id][-1]
+            return max(last + pause_s(began, checks), self.connected_at + began.interval_s)
         due = began.at + began.wait_s if self.connected_at <= began.at else self.connected_at + max(began.wait_s, began.interval_s)
         return due + began.timeout_s
 
 
-def latest_discard(began: TransactionBegan, left_at: float) -> float:
-    """When a transaction must be discarded if its producers stay away from `left_at` on.
-
-    The broker needs one look to notice the absence, and one to notice its end.
-    """
-    first_check = max(began.at, left_at) + began.wait_s + began.timeout_s
-    return first_check + max(began.absence_max_s, began.checks_max * began.interval_s) + 2 * began.interval_s
+def pause_s(began: TransactionBegan, checks: int) -> float:
+    """The pause after this many checks of a transaction."""
+    pause = began.interval_s
+    for _ in range(STEADY_CHECKS, 0 if began.checks_max else checks + 1):
+        pause = max(pause, min(pause * GROWTH, PAUSE_MAX_S))
+    return pause
 
 
 def checking(history: History) -> Iterator[tuple[object, OpenTransactions]]:
@@ -231,15 +237,17 @@ def only_committed(history: History) -> Witnesses:
 @clause(
     "P-TXN-2",
     "If a producer has committed its local transaction, consumers receive the transaction's message, even if the producer's commit "
-    "request never reached the broker. If the broker asks the producers for the outcome of open transactions every 2 s "
-    "(transactionCheckInterval, which is 30 s by default), consumers have the message within 180 s after the faults have ended. "
-    "Exception: the message of a transaction is not delivered if the broker has discarded the transaction, because its producers reported "
-    "no outcome or stayed disconnected (P-TXN-6). An operator can reopen that transaction with `trmq message resume`. Exception: the "
+    "request never reached the broker, and however long the producers or their checker were away. Retention does not prevent that, and "
+    "the producer's own commit still counts after retention has removed the log file of its half message. If the broker asks the "
+    "producers for the outcome of open transactions every 2 s (transactionCheckInterval, which is 30 s by default), consumers have the "
+    "message within 180 s after the faults have ended, or after the next pause between two checks (P-TXN-5). Exception: the message of a "
+    "transaction is not delivered if an operator has set transactionCheckMax, and the broker has discarded the transaction after that "
+    "many checks (P-TXN-6). An operator can reopen that transaction with `trmq message resume`. Exception: the "
     "message of a transaction need not be delivered if its send was not answered with SEND_OK, or if faults have removed it from the "
     "commit log of every broker.",
     source=SOURCE,
     kind="eventually",
-    mutants=("the_half_offset_passes_open_transactions",),
+    mutants=("the_half_offset_passes_open_transactions", "retention_removes_open_transactions", "a_late_commit_needs_its_first_record"),
     upstream="loses a half message that has a delay (ref:features#T2)",
     modes=FEATURE_MODES,
     visible="client",
@@ -294,13 +302,14 @@ def delayed_from_the_commit(history: History) -> Witnesses:
     "P-TXN-5",
     "If there is no fault, the broker first checks an open transaction (asks a producer for the outcome) after transactionTimeOut, or "
     "after the waiting time that is set in the message. Further checks follow every transactionCheckInterval, until a producer has "
-    "reported the outcome. No check comes early. A check comes at most one second late; the first check may come up to "
+    "reported the outcome. Unless transactionCheckMax is set, each pause from the 15th check on is a quarter longer than the one before, "
+    "up to an hour. No check comes early. A check comes at most one second late; the first check may come up to "
     "transactionTimeOut later than that. Exception: the broker cannot ask for the outcome of an open transaction while no producer of "
     "the transaction's producer group is connected. Exception: when the producers connect or the broker restarts, the broker may start "
     "again to count the time until it next asks for the outcome of an open transaction. That time is then one transactionCheckInterval "
     "or, if the broker has not asked yet, the wait for a first check if that is longer.",
     source=SOURCE,
-    mutants=("the_first_check_does_not_wait",),
+    mutants=("the_first_check_does_not_wait", "a_roll_begins_the_pause_again"),
     upstream="not compared",
     modes=("single",),
     visible="client",
@@ -317,16 +326,15 @@ def checks_come_at_their_times(history: History) -> Witnesses:
 
 @clause(
     "P-TXN-6",
-    "The broker checks a transaction (asks a producer for the outcome) at most transactionCheckMax times, also across restarts. The "
-    "broker discards the transaction (moves its undelivered message to the topic TRANS_CHECK_MAX_TIME_TOPIC) only after that many "
-    "checks, or when fileReservedTime has passed since the send, and the transaction's producers were disconnected at some time in "
-    "between. A check that was on its way when the producers disconnected counts as a check too. If an operator resumes a discarded "
-    "transaction with `trmq message resume`, the count of its checks begins again. If the producers stay disconnected for the longer of "
-    "two times, fileReservedTime and the time that all checks would take, the broker discards the transaction. That discard is late by "
-    "at most two check intervals plus the wait for a first check. A restart of the broker may begin this waiting time again. The tests "
-    "check this clause only across clean restarts and kills of the broker process.",
+    "The broker never gives an open transaction up, unless an operator has set transactionCheckMax. With that setting, the broker checks a "
+    "transaction (asks a producer for the outcome) at most that many times, also across restarts. It discards the transaction (moves its "
+    "undelivered message to the topic TRANS_CHECK_MAX_TIME_TOPIC) only after that many checks, however long its producers stay "
+    "disconnected. A check that was on its way when the producers disconnected counts as a check too. If an operator resumes a discarded "
+    "transaction with `trmq message resume`, the count of its checks begins again. Exception: a restart forgets the checks that the "
+    "broker made while its disk was too full for sends. The tests check this clause only across clean restarts and kills of the broker "
+    "process.",
     source=SOURCE,
-    mutants=("an_absence_discards_at_once",),
+    mutants=("an_absence_discards_at_once", "fifteen_checks_are_the_last"),
     upstream="not compared",
     modes=("single",),
     visible="client",
@@ -337,14 +345,9 @@ def discarded_only_after_its_checks(history: History) -> Witnesses:
             began = model.began[one.id]
             checks = len(model.checked_at[one.id])
             if isinstance(one, TransactionChecked):
-                yield one, checks < began.checks_max
+                yield one, not began.checks_max or checks < began.checks_max
             else:
-                were_away = model.connected_at > began.at
-                has_waited = were_away and one.at >= began.at + began.absence_max_s - EARLY_S
-                yield one, has_waited or checks + model.departures[one.id] >= began.checks_max
-        # A discard that never comes shows only at such a look.
-        elif isinstance(one, TransactionsCounted) and model.connected_at == inf:
-            yield from (((one, id), one.at <= latest_discard(model.began[id], model.left_at) + LATE_S) for id in sorted(model.open))
+                yield one, 0 < began.checks_max <= checks + model.departures[one.id]
 
 
 @clause(

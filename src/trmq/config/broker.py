@@ -168,7 +168,9 @@ class BrokerConfig(MachineConfig):
     # --- transactions
     transaction_time_out: int = f.whole(6_000, "ms after which the broker first asks a producer about an open transaction", 1)
     transaction_check_interval: int = f.whole(30_000, "ms between two checks of an open transaction", 1)
-    transaction_check_max: int = f.whole(15, "number of checks after which an open transaction is moved to TRANS_CHECK_MAX_TIME_TOPIC", 1)
+    transaction_check_max: int = f.whole(
+        0, "number of checks after which an open transaction is moved to TRANS_CHECK_MAX_TIME_TOPIC; 0: ask until it is decided"
+    )
     reject_transaction_message: bool = f.flag(False, "refuse transactional (half) messages")
     # --- retention
     file_reserved_time: int = f.whole(72, "retention time: hours for which messages are kept, unless their topic has its own rule")

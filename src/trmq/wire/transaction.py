@@ -13,13 +13,17 @@ CHECK_IMMUNITY = "CHECK_IMMUNITY_TIME_IN_SECONDS"
 WAIT_LEFT_MS = "TRMQ_CHECK_AFTER_MS"
 """In a copy: the rest of the time before the first check."""
 AWAY_MS = "TRMQ_NO_PRODUCER_MS"
-"""In a copy: for how long no producer could be asked."""
-OF_A_COPY = frozenset({CHECK_TIMES, AWAY_MS, WAIT_LEFT_MS, "TRAN_PREPARED_QUEUE_OFFSET"})
+"""Only in copies that trmq 0.5.0 or earlier has stored."""
+FIRST_HALF = "TRMQ_FIRST_HALF"
+"""In a copy: the queue offset, the log offset and the store time of the transaction's first half message, with commas between them."""
+OF_A_COPY = frozenset({CHECK_TIMES, AWAY_MS, WAIT_LEFT_MS, FIRST_HALF, "TRAN_PREPARED_QUEUE_OFFSET"})
 """A half message with one of these properties is a *copy*: a broker has stored it again while its transaction was open. Only Apache's
 broker writes the last property."""
 HELD = {name: f"TRMQ_HELD_{name}" for name in (DELAY, *TIMERS)}
 """A half message has its delay under another name until the commit. Apache's broker would lose it otherwise (ref:features#T2)."""
 RELEASED = {held: name for name, held in HELD.items()}
+UNDECIDED_FIELD = "trmqUndecidedTransaction"
+"""A key of GET_BROKER_RUNTIME_INFO: the warning about a transaction that has been open for long."""
 
 
 def renamed(properties: Mapping[str, str], names: Mapping[str, str]) -> dict[str, str]:

@@ -7,14 +7,14 @@ from functools import partial
 
 import attrs
 
-from chaos.features.waiting_scenarios import timers_are_counted, transactions_stay_open
+from chaos.features.waiting_scenarios import timers_are_counted, transactions_stay_open, transactions_stay_undecided
 from support.seeded import Bug, load_bugs
 from trmq_lab.features.search import FeatureStory
 from trmq_specs.history import History
 
 SEEDS = range(12)
 """For a bug that names none."""
-WRITTEN = {story.__name__: story for story in (transactions_stay_open, timers_are_counted)}
+WRITTEN = {story.__name__: story for story in (transactions_stay_open, transactions_stay_undecided, timers_are_counted)}
 """The stories that a bug may name. A bug that names none gets random runs of its feature."""
 
 

@@ -22,6 +22,16 @@ def transactions_stay_open(seed: str, patient: bool) -> Iterator[History]:
     yield state.history()
 
 
+def transactions_stay_undecided(seed: str, patient: bool) -> Iterator[History]:
+    """With default settings, the checks go on while retention removes the log. At last a producer commits."""
+    state = Checks()
+    with closing(state):
+        state.start(seed=0, times_s=(6, 4), checks_max=0, has_tiny_limits=False, has_key_index=True)
+        state.stay_undecided_for_long(files_are_deleted=True)
+        state.run(state.recover)
+    yield state.history()
+
+
 def timers_are_counted(seed: str, patient: bool) -> Iterator[History]:
     state = Timers()
     with closing(state):

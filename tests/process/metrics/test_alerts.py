@@ -32,6 +32,7 @@ OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlo
 BY_PROMTOOL = {"Unfit", "MasterUnreachable", "ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
 """These are tested with given series. Their metrics have tests of their own."""
 BY_PROMTOOL |= {"StandbyLag", "StandbyMissing", "AwaitsConsent", "LostMessages", "Damaged", "DamageRepaired", "BackupOld"}
+BY_PROMTOOL |= {"TransactionUndecided"}
 
 
 class Prometheus(ServerProcess):
@@ -157,6 +158,15 @@ def test_a_limit_alerts_before_it_is_full_but_not_for_a_burst(tmp_path):
     series = [{"series": f'trmq_limit_used_ratio{{instance="a",limit="{name}"}}', "values": values} for name, values in shares.items()]
     alert = {"instance": "a", "limit": "topics"}, "The limit topics of a is 85% full."
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": [expected("TrmqLimitNearlyFull", 8, alert)]})
+
+
+@pytest.mark.slow
+def test_an_undecided_transaction_alerts_from_ten_minutes_on_until_it_is_decided(tmp_path):
+    series = [{"series": 'trmq_undecided_transaction_age_seconds{instance="a"}', "values": "0+60x15 0x5"}]
+    alert = {"instance": "a"}, "A transaction at a has been open for 12m 0s."
+    name = "TrmqTransactionUndecided"
+    checks = [expected(name, 9), expected(name, 12, alert), expected(name, 18)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
 
 @pytest.mark.slow

@@ -40,7 +40,8 @@ from trmq_specs.features.transactions import (
 
 QUEUE_ID = 1
 HOUR_S = 3600
-"""The retention, and so the longest absence of the producers."""
+"""The retention."""
+UNLIMITED = 0
 RUN_MAX_S = 12 * HOUR_S
 HEARTBEAT_S = 50
 INTERVALS = st.sampled_from([0, 0.4, 1.2, 2.6, 6])
@@ -63,7 +64,7 @@ class Checks(BrokerPair):
     @initialize(
         seed=SEEDS,
         times_s=st.sampled_from([(6, 30), (6, 4), (20, 4)]),
-        checks_max=st.sampled_from([2, 3, 15]),
+        checks_max=st.sampled_from([2, 3, 15, UNLIMITED]),
         has_tiny_limits=st.booleans(),
         has_key_index=st.booleans(),
     )
@@ -106,7 +107,7 @@ class Checks(BrokerPair):
         return {
             "seed": rng.getrandbits(32),
             "times_s": times_s,
-            "checks_max": 3,
+            "checks_max": UNLIMITED if step == "stay_undecided_for_long" else 3,
             "has_tiny_limits": step != "commit_after_the_discard" and rng.random() < 0.5,
             "has_key_index": True,
         }
@@ -186,7 +187,7 @@ class Checks(BrokerPair):
 
     @situation(share=[0.9, 1.05])
     def stay_away_for_long(self, share):
-        """The producers return after this share of the longest absence.
+        """The producers return after this share of the retention time.
 
         Other messages fill the log, so some transactions lie in its older half, and some in the younger one.
         """
@@ -196,7 +197,24 @@ class Checks(BrokerPair):
         self.begin_some([None, None], intervals=share * HOUR_S / self.interval_s)
         self.leave_or_return(intervals=1.2)
 
+    @situation(files_are_deleted=[False, True])
+    def stay_undecided_for_long(self, files_are_deleted):
+        """The checker cannot answer for a hundred check intervals, so the pauses grow."""
+        for _ in range(10):
+            self.wait(10)
+            if files_are_deleted:
+                self.delete_the_old_files()
+        self.tell_an_outcome(which=0, outcome=COMMIT, intervals=0)
+
     # --- the operator
+
+    @rule()
+    def delete_the_old_files(self):
+        """Retention wants all files but a new one. The half messages that the producers name are in them."""
+        self.run(self.begin_a_new_file)
+        self.run(self.secure)
+        self.run(self.look)
+        self.run(self.broker.opened.store_service.cleaner.clean, None, at_once=True)
 
     @rule(how=st.sampled_from(["close", "kill"]), intervals=INTERVALS)
     def restart_the_broker(self, how, intervals):
@@ -259,7 +277,7 @@ class Checks(BrokerPair):
         wait_s = self.first_s if wait is None else round(wait * self.interval_s)
         named = {} if wait is None else {"CHECK_IMMUNITY_TIME_IN_SECONDS": str(wait_s)}
         self.at_work[id] = self.run(begin, self.client, id, **named)
-        self.note(TransactionBegan, id, wait_s, self.first_s, self.interval_s, self.checks_max, HOUR_S)
+        self.note(TransactionBegan, id, wait_s, self.first_s, self.interval_s, self.checks_max)
         self.run(trio.sleep, 0.03)
 
     def note(self, kind, *fields):

@@ -21,8 +21,7 @@ TRANSACTION_LIMITS = {
     "transactions.ledger.NAMED_MAX": 2,
     "transactions.service.NAMED_MAX": 2,
     "transactions.service.RECENT_MAX": 2,
-    "transactions.service.LATER_MAX": 3,
-    "transactions.service.ORPHANS_A_STEP": 1,
+    "transactions.checker.LATER_MAX": 3,
 }
 POP_LIMITS = {
     "pop.journal.SPAN_LEASES": 2,

@@ -22,7 +22,6 @@ from property.machine import SEEDS
 from simulated.broker.harness import numbers
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, end
 from trmq.broker.base.queue_unit import unit_at
-from trmq.broker.features.transactions.service import ORPHANS_A_STEP
 from trmq.common.record import decode_records
 from trmq.errors import ConnectionLost, DiskFull
 from trmq.message import CHECK_MAX_TOPIC, OP_HALF_TOPIC, encode_host, message_id
@@ -34,7 +33,8 @@ from trmq_specs.features.transactions import TransactionDelivered, TransactionsD
 UNKNOWN = 0
 QUEUE_ID = 1
 DELAY_S = 3
-ENDLESS = 10_000
+ENDLESS = 0
+MANY = 100
 ENDS = st.sampled_from(["is told", "is told", "is told twice", "is not told"])
 """What the broker hears of the outcome before it asks."""
 OUTCOMES = st.tuples(st.sampled_from([COMMIT, COMMIT, ROLLBACK]), ENDS)
@@ -124,11 +124,11 @@ class Transactions(BrokerPair):
         self.run(self.begin_term)
         self.run(trio.sleep, pause_s)
 
-    @precondition(lambda self: len(self.outcomes) < ORPHANS_A_STEP and self.config["transaction_check_max"] == ENDLESS)
+    @precondition(lambda self: len(self.outcomes) < MANY and self.config["transaction_check_max"] == ENDLESS)
     @rule(away_s=st.sampled_from([9, 15]), meanwhile=st.sampled_from(["nothing", "the log expires"]))
     def leave_many_behind(self, away_s, meanwhile):
         """A producer commits the work of many transactions, and dies before it has told the broker. Another one comes later."""
-        self.begin_some(ORPHANS_A_STEP + 2, "plain")
+        self.begin_some(MANY + 2, "plain")
         self.is_producer_away = False
         self.leave_or_return(pause_s=0)
         self.finish_some([(COMMIT, "is not told")] * len(self.at_work), skips=0, pause_s=away_s)
@@ -139,7 +139,7 @@ class Transactions(BrokerPair):
     @rule(seconds=st.sampled_from([2.5, 7]))
     def read_too_slowly(self, seconds):
         """The producer's connection has no room for a check."""
-        with patch("trmq.broker.features.transactions.service.UNSENT_BYTES_MAX", -1):
+        with patch("trmq.broker.features.transactions.checker.UNSENT_BYTES_MAX", -1):
             self.run(trio.sleep, seconds)
 
     # --- the operator
@@ -155,6 +155,12 @@ class Transactions(BrokerPair):
         """Retention does not keep a discarded transaction, so the operator resumes them first."""
         self.run(self.resume_all)
         self.run(self.expire_the_log)
+
+    @rule(pause_s=PAUSES_S)
+    def roll_the_open_transactions(self, pause_s):
+        """Retention wants the whole log, so the master copies its open half messages forward."""
+        self.run(self.broker.opened.transactions.kept_from, self.broker.store.max_phy)
+        self.run(trio.sleep, pause_s)
 
     # --- faults
 

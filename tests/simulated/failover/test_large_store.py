@@ -157,7 +157,6 @@ async def test_many_transactions_without_producers_cost_no_disk_call_until_one_r
         lab.disk.trace = []
         await trio.sleep(30)
         assert [call for call in lab.disk.trace if call.op in ("read", "write")] == []
-        assert len(lab.broker.opened.transactions._resting.waits) == 110
         returned = await producer(lab, "returned")
         await trio.sleep(3)
         assert len({one.ext["transactionId"] for one in returned.told if one.code == RequestCode.CHECK_TRANSACTION_STATE}) == 110

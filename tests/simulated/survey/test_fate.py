@@ -168,6 +168,7 @@ async def test_timers_and_transactions_say_why_they_are_in_no_topic(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, apache: bool
 ) -> None:
     async with running() as lab, lab.connect() as mq, mq.producer(group="shop", checker=undecided) as producer:
+        await mq.admin.update_broker_config(lab.address("a"), {"transactionCheckMax": "15"})
         if apache:
             like_apache(lab, monkeypatch)
         await mq.admin.create_topic("T", queues=1)

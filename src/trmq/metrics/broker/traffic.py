@@ -36,6 +36,7 @@ COMMITS = Family("counter", "rocketmq_commit_messages_total", "Committed transac
 COMMIT_TIMES = Family("histogram", "rocketmq_finish_message_latency_milliseconds", "Seconds, as in Apache, until a commit", "topic")
 ROLLBACKS = Family("counter", "rocketmq_rollback_messages_total", "Transactions that were rolled back", "topic")
 HALF = Family("gauge", "rocketmq_half_messages", "Open transactions of all topics")
+OLDEST_HALF = Family("gauge", "trmq_undecided_transaction_age_seconds", "The age of the oldest transaction that waits for a checker")
 TIMERS_IN = Family("counter", "rocketmq_timer_enqueue_total", "Scheduled messages that were accepted", STORED)
 DELAYS = Family("histogram", "rocketmq_delay_message_latency_seconds", "The delays of scheduled messages", STORED)
 TIMERS_OUT = Family("counter", "rocketmq_timer_dequeue_total", "Scheduled messages that were delivered", STORED)
@@ -111,5 +112,6 @@ def feature_points(acks: AckService, batcher: WriteBatcher, timers: TimerService
     yield UNSCANNED, LOCAL, int(report["timerOffsetBehind"])
     yield OVERDUE, LOCAL, int(report["timerReadBehind"]) * 1000
     yield HALF, (), len(transactions.ledger or ())
+    yield OLDEST_HALF, (), transactions.oldest_age_ms / 1000
     yield WAITING, ("send",), len(batcher)
     yield WAITING, ("async_put",), len(acks.pending)

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from simulated.broker.harness import BrokerRig, running
 from simulated.broker.stopping import stops
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, bodies, end, producer, stored
-from trmq.broker.features.transactions import half, ledger, service
+from trmq.broker.features.transactions import checker, half, ledger, service
 from trmq.broker.membership.roles.truncation import end_tables
 from trmq.common.record import decode_record
 from trmq.errors import DiskFull
@@ -22,7 +22,6 @@ from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.send import ResumeCheckHalfMessage
 from trmq.wire.names import TRANSACTION_GROUP
-from trmq.wire.transaction import AWAY_MS
 
 LOG = f"commitlog/{0:020d}"
 QUEUE_OFFSET_AT = 20
@@ -98,16 +97,9 @@ async def test_what_could_not_be_committed_is_refused_at_once(autojump_clock: Mo
         assert (await begin(await producer(lab), **properties)).code == ResponseCode.MESSAGE_ILLEGAL
 
 
-async def test_limits_refuse_half_messages(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "OPEN_MAX", 2)
+async def test_a_setting_refuses_half_messages(autojump_clock: MockClock) -> None:
     async with running(reject_transaction_message=True) as lab:
         assert (await begin(await producer(lab))).code == ResponseCode.NO_PERMISSION
-    async with running() as lab:
-        client = await producer(lab)
-        sent = [await begin(client, key) for key in "ABC"]
-        assert [one.code for one in sent] == [0, 0, ResponseCode.SYSTEM_BUSY]
-        await end(client, sent[1])
-        assert (await begin(client)).code == 0
 
 
 async def test_checks_come_at_their_times_and_end_in_a_topic_from_which_one_can_resume(autojump_clock: MockClock) -> None:
@@ -241,7 +233,7 @@ async def test_an_end_that_a_full_disk_refuses_leaves_the_transaction_open(autoj
         lab.disk.capacity = lab.disk.used
         assert (await end(client, sent)).code == ResponseCode.SERVICE_NOT_AVAILABLE
         await trio.sleep(20)
-        assert (offsets(lab)[0], client.told) == (0, [])
+        assert (offsets(lab)[0], bodies(lab)) == (0, [b"A"])
         lab.disk.capacity = None
         await trio.sleep(30)
         assert ((await end(client, client.told[0])).code, bodies(lab)) == (0, [b"A", b"K"])
@@ -342,7 +334,7 @@ async def test_a_producer_that_reads_nothing_holds_up_no_check(autojump_clock: M
         for born_ms in 0, 1:
             await client.send("T", b"K", {"TRAN_MSG": "true", "PGROUP": "p"}, born_timestamp=born_ms)
         (stuck,) = (conn for conn in lab.broker.clients.producers["p"] if conn.peer[0] == lab.world.host("second").ip)
-        stuck.counted = service.UNSENT_BYTES_MAX + 1
+        stuck.counted = checker.UNSENT_BYTES_MAX + 1
         await trio.sleep(7)
         assert len(client.told) == 2
 
@@ -392,50 +384,6 @@ async def test_a_damaged_queue_offset_in_a_half_message_ends_no_other(autojump_c
         assert "is damaged at byte" in str((await end(client, first, ROLLBACK)).remark)
         assert (await end(client, second)).code == 0
         assert (bodies(lab), [op.body for op in stored(lab, OP_HALF_TOPIC)]) == ([b"B"], [b"1,"])
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("returns", [True, False])
-async def test_a_check_that_no_producer_gets_does_not_count(autojump_clock: MockClock, returns: bool) -> None:
-    world, config = World(1), dict[str, Any](transaction_check_max=1, file_reserved_time=1)
-    async with running(world, **config) as lab:
-        await begin(await lab.client())
-        await trio.sleep(3400)
-    async with running(world, **config) as lab:
-        if returns:
-            client = await producer(lab)
-            await trio.sleep(31)
-            assert (await end(client, client.told[0])).code == 0
-            assert AWAY_MS not in stored(lab)[0].properties
-        await trio.sleep(1900)  # a restart forgets at most half of the wait
-        assert bodies(lab, CHECK_MAX_TOPIC) == ([] if returns else [b"K"])
-
-
-@pytest.mark.slow
-async def test_a_transaction_without_producers_does_not_fill_the_disk(autojump_clock: MockClock) -> None:
-    async with running() as lab:
-        await begin(await lab.client())
-        await trio.sleep(2000)
-        assert len(stored(lab, HALF_TOPIC)) < 12
-        client = await producer(lab)
-        await trio.sleep(31)
-        assert (await end(client, client.told[0])).code == 0
-        assert bodies(lab) == [b"K"]
-
-
-@pytest.mark.slow
-async def test_a_transaction_without_producers_keeps_ahead_of_a_forced_deletion(autojump_clock: MockClock) -> None:
-    async with running(mapped_file_size_commit_log=1 << 16) as lab:
-        sent = await begin(await lab.client())
-        await trio.sleep(700)
-        client = await lab.client()
-        for _ in range(3):
-            await client.send("Other", bytes(40_000))
-        await trio.sleep(31)
-        assert (sent.code, await lab.broker.opened.store_service.cleaner.clean(lab.broker.now_ms(), at_once=True)) == (0, 2)
-        client = await producer(lab)
-        await trio.sleep(31)
-        assert (await end(client, client.told[0])).code == 0
 
 
 async def test_a_resume_is_refused_while_the_commit_waits_for_the_disk(autojump_clock: MockClock) -> None:

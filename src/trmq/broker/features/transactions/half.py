@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import zlib
 from collections.abc import Mapping, Sequence
 
@@ -31,10 +32,23 @@ from trmq.message import (
     encode_properties,
     tags_code,
 )
-from trmq.wire.transaction import AWAY_MS, CHECK_IMMUNITY, CHECK_TIMES, HELD, OF_A_COPY, RELEASED, TRANSACTION_ID, WAIT_LEFT_MS, renamed
+from trmq.wire.transaction import (
+    AWAY_MS,
+    CHECK_IMMUNITY,
+    CHECK_TIMES,
+    FIRST_HALF,
+    HELD,
+    OF_A_COPY,
+    RELEASED,
+    TRANSACTION_ID,
+    WAIT_LEFT_MS,
+    renamed,
+)
 
 ADDED_BYTES_MAX = 256
 """The room that a half message leaves for the properties of its copies."""
+GROUP_CHARS_MAX = 1024
+"""Longer than the name of any group that a producer can join."""
 OP_PROPERTIES = {TAGS: "d"}
 _OP_ENCODED = encode_properties(OP_PROPERTIES)
 _OP_CODE = tags_code(OP_PROPERTIES[TAGS])
@@ -99,9 +113,22 @@ def checks_of(half: StoredMessage) -> int:
     return _number(half.properties.get(CHECK_TIMES, "")) or 0
 
 
-def away_ms(half: StoredMessage) -> int:
-    """For how long no producer could be asked, as a copy records it."""
-    return _number(half.properties.get(AWAY_MS, "")) or 0
+def group_of(half: StoredMessage) -> str:
+    """The producer group, in a form that is cheap to keep for many transactions."""
+    return sys.intern(half.properties.get(PRODUCER_GROUP, "")[:GROUP_CHARS_MAX])
+
+
+def first_of(half: StoredMessage) -> StoredMessage:
+    """A copy with the offsets and the store time of its first half message. Any other half message is returned as it is."""
+    match [_number(text) for text in half.properties.get(FIRST_HALF, "").split(",")]:
+        case [int(queue_offset), int(phy_offset), int(store_ms)]:
+            return replace(half, queue_offset=queue_offset, phy_offset=phy_offset, store_ms=store_ms)
+    return half
+
+
+def naming(first: StoredMessage) -> dict[str, str]:
+    """The property by which a copy names this first half message."""
+    return {FIRST_HALF: f"{first.queue_offset},{first.phy_offset},{first.store_ms}"}
 
 
 def own_wait_s(half: StoredMessage) -> float | None:
@@ -119,10 +146,16 @@ def copy_of(half: StoredMessage, added: Mapping[str, str], topic: str = HALF_TOP
     return PutRequest.copy_of(half, topic, 0, {**half.properties, **added})
 
 
+def resumed(discarded: StoredMessage) -> PutRequest:
+    """The half message that opens a discarded transaction again. It is the first one of its checks."""
+    properties = {name: value for name, value in discarded.properties.items() if name != FIRST_HALF}
+    return PutRequest.copy_of(discarded, HALF_TOPIC, 0, properties | {CHECK_TIMES: "0"})
+
+
 def own_properties(half: StoredMessage, checks: int) -> dict[str, str]:
     """The properties of the committed message, and of the one that a check shows."""
     properties = renamed(half.properties, RELEASED)
-    for name in REAL_TOPIC, REAL_QID, WAIT_LEFT_MS, AWAY_MS:
+    for name in REAL_TOPIC, REAL_QID, WAIT_LEFT_MS, AWAY_MS, FIRST_HALF:
         properties.pop(name, None)
     if checks:
         properties[CHECK_TIMES] = str(checks)

@@ -1,6 +1,6 @@
 """`Ledger`: the state of each half message, and when to look at it again. No Trio; times are seconds of a clock that does not jump.
 
-A half message costs one byte, at its queue offset. Only one that stays open for long gets more.
+A half message costs one byte, at its queue offset. Only one that stays open for long gets more: see `Agenda`.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import astuple
+
+from .agenda import Agenda
 
 REMEMBERED = 1 << 20
 """The outcomes of at least this many transactions before the oldest open one stay known."""
@@ -33,11 +35,15 @@ class State(IntEnum):
 
 
 class Copy(NamedTuple):
-    """The open copy of a half message. `first` is the offset of the original, as far as it is known."""
+    """The open copy of a half message. `first` is the queue offset of the original, as far as this master has seen it.
+
+    `first_phy` is the log offset by which producers name the transaction. That record may be gone.
+    """
 
     offset: int
     first: int
     checks: int
+    first_phy: int
 
 
 class _Change(msgspec.Struct, gc=False):
@@ -59,6 +65,9 @@ class Ledger:
     def __init__(self, start: int) -> None:
         self.copies: dict[int, Copy] = {}
         """The open copy of each transaction that has one, by `half.identity`."""
+        self.by_first_phy: dict[int, Copy] = {}
+        """The same copies, by their `first_phy`."""
+        self.agenda = Agenda()
         self.lacking: dict[int, float] = {}
         """The half messages whose result got no op record of its own.
 
@@ -118,6 +127,18 @@ class Ledger:
             if state:
                 self._ended += 1
             self._states[at] = state
+            if state and self.agenda.counts:
+                self.agenda.drop(offset)
+
+    def set_copy(self, identity: int, copy: Copy | None) -> Copy | None:
+        """Set or remove the open copy of a transaction. Returns the former one."""
+        before = self.copies.pop(identity, None)
+        if before is not None:
+            self.by_first_phy.pop(before.first_phy, None)
+        if copy is not None:
+            self.copies[identity] = copy
+            self.by_first_phy[copy.first_phy] = copy
+        return before
 
     # --- changes
 
@@ -127,13 +148,11 @@ class Ledger:
         The half message at `offset`, if any, gets `state`. With `copy`, the transaction stays open in that copy. Without it, the original
         of an earlier copy gets `state` too.
         """
-        before = self.copies.pop(identity, None)
+        before = self.set_copy(identity, copy) if copy is not None or identity in self.copies else None
         self._unsettled.append(_Change(log_end, offset, identity, before))
         if offset is not None:
             self.mark(offset, state)
-        if copy is not None:
-            self.copies[identity] = copy
-        elif before is not None:
+        if copy is None and before is not None:
             self.mark(before.first, state)
 
     def has_changed(self, identity: int, log_end: int) -> bool:
@@ -153,9 +172,9 @@ class Ledger:
         """Take back the changes whose records are beyond `log_end`."""
         while self._unsettled and self._unsettled[-1].log_end > log_end:
             _, offset, identity, before = astuple(self._unsettled.pop())
-            self.copies.pop(identity, None)
+            if (refused := self.set_copy(identity, before)) is not None:
+                self.agenda.drop(refused.offset)
             if before is not None:
-                self.copies[identity] = before
                 self.mark(before.first, State.ENDED)
             if offset is not None:
                 self.mark(offset, State.OPEN)

@@ -60,9 +60,14 @@ class Position:
         self._store = store
         self._offsets = offsets
 
+    @property
+    def saved(self) -> int:
+        """The saved offset in the half queue."""
+        return self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) or 0
+
     def start(self, halves: QueueIndex) -> int:
         """The offset of the half queue from which transactions may be open: the saved one, kept within the queue's limits."""
-        return min(max(self._offsets.query(TRANSACTION_GROUP, HALF_TOPIC, 0) or 0, halves.min_offset), halves.max_offset)
+        return min(max(self.saved, halves.min_offset), halves.max_offset)
 
     def needed_from(self) -> int:
         """The log offset of the oldest half message that may be open, or the log's end. Retention keeps the log from there on."""
@@ -71,6 +76,12 @@ class Position:
             return self._store.max_phy if halves is None else self._phy(halves, self.start(halves))
         except UNUSABLE:
             return 0
+
+    def records_end(self) -> int:
+        """The log offset behind the last half message or op record, or 0. Raises one of `UNUSABLE`."""
+        queues = (self._store.queue(topic, 0) for topic in (HALF_TOPIC, OP_HALF_TOPIC))
+        units = (unit_at(queue, queue.max_offset - 1) for queue in queues if queue is not None and queue.min_offset < queue.max_offset)
+        return max((unit.phy + unit.size for unit in units), default=0)
 
     def _phy(self, halves: QueueIndex, offset: int) -> int:
         """The log offset of the first half message from this queue offset on, or the log's end."""
@@ -185,7 +196,7 @@ async def recover(store: Store, position: Position) -> tuple[Ledger, list[int]]:
             ledger.mark(offset, state)
             lacking.append(offset)
         elif half.is_copy(message):
-            ledger.copies[half.identity(message)] = Copy(offset, offset, half.checks_of(message))
+            ledger.set_copy(half.identity(message), Copy(offset, offset, half.checks_of(message), half.first_of(message).phy_offset))
     return ledger, lacking
 
 

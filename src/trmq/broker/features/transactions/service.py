@@ -1,16 +1,12 @@
-"""`Transactions`: stores half messages, commits them or rolls them back, and asks producers about those that stay open.
+"""`Transactions`: stores half messages, and commits them or rolls them back. Its `Checker` looks after those that stay open.
 
-Such a question is a *check*. Each check puts a copy in the place of the half message, with the number of checks so far. After too many
-checks the transaction is *discarded*: its message moves to `CHECK_MAX_TOPIC`. An *orphan* is an open transaction whose producer group has
-no producer that can be asked.
-
-All times are on the monotonic clock, so no client's or broker's wall clock brings a check forward (ref:features#T7). They begin again when
-a broker becomes the master; the number of checks is in the log.
+Retention never removes an open half message. The master rolls it first, and lets go when the copy is durable and replicated.
 """
 
 from __future__ import annotations
 
 import logging
+import shlex
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -22,17 +18,16 @@ import trio
 from msgspec.structs import replace
 
 from trmq.broker.base.census import BLOCK, Census, Part
-from trmq.broker.base.master_work import wait_for_disk
+from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.features.feature import READS_OF_A_RECORD, BrokerServices, Feature
 from trmq.broker.services.stats import Event
 from trmq.broker.services.write.put_hooks import Encoded, PutRequest, RealTopics
 from trmq.common.record import decode_record, record_size
-from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
+from trmq.errors import DiskFull, MessageIllegal, OffsetOutOfRange, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Put
 from trmq.log.base.cold_reads import loaded
-from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT, UNUSABLE
 from trmq.log.commitlog.parse import Scanned
 from trmq.message import (
@@ -46,21 +41,16 @@ from trmq.message import (
     TRAN_MSG,
     TRANSACTION_COMMIT,
     TRANSACTION_MASK,
-    UNIQ_KEY,
     StoredMessage,
-    encode_host,
     encode_properties,
-    message_id,
 )
-from trmq.remoting import Connection
-from trmq.runtime.signals import Broadcast, Signal, paced
-from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.headers.send import CheckTransactionState
-from trmq.wire.transaction import AWAY_MS, CHECK_TIMES, OF_A_COPY, RELEASED, TRANSACTION_ID, WAIT_LEFT_MS, renamed
+from trmq.runtime.signals import Broadcast, Signal
+from trmq.wire.codes import ResponseCode
+from trmq.wire.transaction import OF_A_COPY, RELEASED, TRANSACTION_ID, UNDECIDED_FIELD, renamed
 
 from . import half
+from .checker import Checker, first_look_s
 from .ledger import NAMED_MAX, Copy, Ledger, State
-from .orphans import REST_INTERVALS, Orphan, RestingOrphans, away_max_ms
 from .recovery import Position, recover, shows_commit
 
 if TYPE_CHECKING:
@@ -68,27 +58,23 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("trmq.broker")
 
-OPEN_MAX = 200_000
-"""The most open transactions. At the limit, new half messages are refused."""
-LATER_MAX = 10_000
-"""An orphan is copied to the queue's end when about this many ended transactions follow it. The next master would have to read them."""
-ORPHANS_A_STEP = 100
-"""How many orphans are passed in one step. With at most this many open transactions, each is simply read from the log at each look."""
-UNNOTED_MS = 600_000
-"""With many open transactions, an orphan is not copied again for a shorter wait than this. A failover may lengthen its wait that much."""
+OPEN_MAX = 400_000
+"""The most open transactions. A producer group may have as many as there are free places, so one group alone gets half of them.
+
+Groups whose checkers cannot decide thus leave room for the others.
+"""
+WARN_AFTER_MS = 600_000
+"""The status warns of a transaction that has been open for this long, once its first check has been due."""
+ROLL_WAIT_S = 5.0
+"""How long one round of retention waits for rolls, and again for their flush. The next round goes on."""
 SAVE_S = 1.0
 """The pause between a change of the ledger and the save of the `Position`."""
-RETRY_S = 1.0
-"""The pause before the next attempt of a check, if the half message is damaged, or all producers' connections are congested."""
 HOLD_S = 2.0
 """How long requests wait for the recovery, or for the replicas of their half message. Later ones are refused, and a check repeats them."""
 
 # How many of the newest half messages are kept in memory, and the size of the largest. Others are read from the log.
 RECENT_MAX = 1024
 RECENT_BYTES_MAX = 16 << 10
-
-UNSENT_BYTES_MAX = 1 << 20
-"""A producer gets no check while the buffers of its connection hold more bytes than this."""
 
 _OP_FAILURES = (WouldBlock, DiskFull, *UNUSABLE)
 
@@ -121,17 +107,15 @@ class Transactions(Feature):
         """`half.identity` -> when a producer last repeated that half message. The oldest entry comes first."""
         self._recent: dict[int, half.Recent] = {}
         """The newest half messages, by queue offset % `RECENT_MAX`. Their commits need no read of the log."""
-        self._orphans: dict[int, Orphan] = {}
-        """By queue offset: what the next look at an orphan needs, so that it need not read the record."""
         self._real_topics = RealTopics(broker.topics, broker.deleted, broker.put)
-        self._sooner = Signal()
-        """Wakes `_keep_checking` when something may be due before `_wake_at`."""
+        self._checker: Checker | None = None
         self._changed = Signal()
         """Wakes `_keep_saving`."""
+        self._saved = Broadcast()
+        """Wakes `_roll` after a save of the `Position`."""
         self._progress = Broadcast()
         """Wakes the requests that wait in `ready`."""
-        self._resting = RestingOrphans()
-        self._wake_at = self._hold_until = inf
+        self._hold_until = inf
         self._end = 0
         """The end of the half queue, as far as `arrived` knows."""
 
@@ -144,7 +128,7 @@ class Transactions(Feature):
         """
         if not half.asks_for_transaction(request):
             return None
-        self._admit()
+        self.admit(request.properties.get(PRODUCER_GROUP, ""))
         moved = half.as_half(request)
         self._must_fit(request, len(encode_properties(moved.properties)))
         # The message has a delay or a timer, which begins at the commit. Let the other hooks check it now, and drop their result.
@@ -157,7 +141,7 @@ class Transactions(Feature):
 
         The message must need only added properties. Its first key is its UNIQ_KEY.
         """
-        self._admit()
+        self.admit(group)
         own = message.properties + f"{TRANSACTION_ID}\x01{message.keys[0]}\x02".encode()
         sys_flag = message.sys_flag & ~TRANSACTION_MASK
         properties = own + message.real_queue.encode()
@@ -168,21 +152,30 @@ class Transactions(Feature):
             self._recent[put.queue_offset % RECENT_MAX] = half.Recent(put.queue_offset, group, committed)
         return put
 
-    def _admit(self) -> None:
-        if (refusal := self.refusal()) is not None:
-            raise refusal
+    @property
+    def admits_all(self) -> bool:
+        """Whether the broker takes the half messages of any producer group now. Then they need not pass `admit`."""
+        return not self.broker.config.reject_transaction_message and 2 * len(self.ledger or ()) < OPEN_MAX
 
-    def refusal(self) -> RemoteProtocolError | None:
-        """Why the broker takes no half message now, or None if it takes them."""
+    def admit(self, group: str) -> None:
+        """Raise `RemoteProtocolError` unless this producer group may begin a transaction. Call it just before the append."""
         config = self.broker.config
         if config.reject_transaction_message:
             remark = f"the broker[{config.broker_ip1}] sending transaction message is forbidden: rejectTransactionMessage is true"
-            return RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
-        if self.ledger is not None and len(self.ledger) >= OPEN_MAX:
-            return RemoteProtocolError(
-                f"{OPEN_MAX} transactions are open, which is the limit: commit or roll back some, then try again", ResponseCode.SYSTEM_BUSY
+            raise RemoteProtocolError(remark, ResponseCode.NO_PERMISSION)
+        if self.ledger is None or self.admits_all:
+            return
+        agenda = self.ledger.agenda
+        group = group[: half.GROUP_CHARS_MAX]
+        offset = self._store.open_queue_nowait(HALF_TOPIC, 0).next_offset
+        agenda.drop(offset)  # the claim of a half message that was not stored
+        if (count := agenda.counts[group]) >= OPEN_MAX - len(self.ledger):
+            remark = (
+                f"producer group {group!r:.255} has {count} open transactions, which is its limit while {len(self.ledger)} are open in "
+                "all groups: let its producers or their checker decide some, then try again"
             )
-        return None
+            raise RemoteProtocolError(remark, ResponseCode.SYSTEM_BUSY)
+        agenda.claim(offset, group)
 
     def _must_fit(self, message: PutRequest | Encoded, properties_size: int) -> None:
         """Raise `MessageIllegal` unless the half message can be stored, also with the properties that its copies add."""
@@ -197,8 +190,8 @@ class Transactions(Feature):
         self._hold_until = inf
         if self.ledger is not None and not queue_id:
             self.ledger.arrived(max_offset, trio.current_time())
-            if self.ledger.next_due(self._first_s) < self._wake_at:
-                self._sooner.set()
+            if self._checker is not None:
+                self._checker.ledger_changed()
             self._progress.notify_all()
 
     def ready(self, offset: int = -1) -> Ledger:
@@ -228,6 +221,18 @@ class Transactions(Feature):
 
         raise WouldBlock(wait)
 
+    def present_offset(self, ledger: Ledger, offset: int, phy: int) -> int:
+        """The queue offset at which to read the half message that a request names by these offsets. Raises like `ready`.
+
+        That is the offset of its open copy, if it has one, because retention may have removed the original.
+        """
+        copy = ledger.by_first_phy.get(phy)
+        # A new copy cannot be read before it is on the disk and on the slaves. The original saves that wait.
+        if copy is None or (copy.offset >= ledger.end and phy >= self._store.min_phy):
+            return offset
+        self.ready(copy.offset)
+        return copy.offset
+
     def may_deliver(self, message: StoredMessage) -> bool:
         """Whether this half message is known to be open or committed. Raises like `ready`."""
         ledger = self.ready()
@@ -240,7 +245,7 @@ class Transactions(Feature):
         """Note that a producer has repeated this half message, perhaps for a second try of its local transaction."""
         self._repeated[identity := half.identity(message)] = trio.current_time()
         self._repeated.move_to_end(identity)
-        if len(self._repeated) > OPEN_MAX or next(iter(self._repeated.values())) < trio.current_time() - self._first_s:
+        if len(self._repeated) > OPEN_MAX or next(iter(self._repeated.values())) < trio.current_time() - first_look_s(self.broker):
             self._repeated.popitem(last=False)
 
     def is_at_work(self, message: StoredMessage) -> bool:
@@ -248,9 +253,9 @@ class Transactions(Feature):
 
         A rollback that answers a check is then about the first try, and must not end the transaction.
         """
-        return trio.current_time() < self._repeated.get(half.identity(message), -inf) + self._first_s
+        return trio.current_time() < self._repeated.get(half.identity(message), -inf) + first_look_s(self.broker)
 
-    # --- ending them; each method appends its records and changes the ledger in one step
+    # --- ending them; each method appends its records and changes the ledger in one step, also if the disk is too full for sends
 
     def end(self, ledger: Ledger, message: StoredMessage, wanted: State) -> int:
         """Commit or roll back the transaction of this half message, if it is open. Returns its state afterwards.
@@ -269,9 +274,10 @@ class Transactions(Feature):
         self._open_ops()
         if wanted == State.COMMITTED:
             sys_flag = message.sys_flag & ~TRANSACTION_MASK | TRANSACTION_COMMIT
-            if self._real_topics.deliver(
-                message, half.own_properties(message, checks), sys_flag=sys_flag, prepared_offset=message.phy_offset
-            ):
+            properties = half.own_properties(message, checks)
+            with beyond_the_disk_limit(self._store):
+                has_topic = self._real_topics.deliver(message, properties, sys_flag=sys_flag, prepared_offset=message.phy_offset)
+            if has_topic:
                 self._close(ledger, identity, offset, wanted)
                 self.broker.stats.note(Event.COMMITTED, message.properties[REAL_TOPIC], message.born_ms)
                 return wanted
@@ -292,7 +298,8 @@ class Transactions(Feature):
             return False
         self._open_ops()
         queue_id = self._real_topics.read_queue(message.topic, message.queue_id)
-        self._put_encoded(message if queue_id == message.queue_id else replace(message, queue_id=queue_id))
+        with beyond_the_disk_limit(self._store):
+            self._put_encoded(message if queue_id == message.queue_id else replace(message, queue_id=queue_id))
         self._close(ledger, recent.identity() if ledger.copies else 0, recent.offset, State.COMMITTED)
         self.broker.stats.note(Event.COMMITTED, message.topic, message.born_ms)
         return True
@@ -343,23 +350,34 @@ class Transactions(Feature):
                 raise RemoteProtocolError(
                     "the transaction's outcome is not yet on the disk or on a slave: try again", ResponseCode.SYSTEM_BUSY
                 )
-            offset = self._put(half.copy_of(discarded, {CHECK_TIMES: "0", AWAY_MS: "0"})).queue_offset
-            self._note(ledger, identity, None, State.ENDED, Copy(offset, offset, 0))
+            put = self._put(half.resumed(discarded))
+            self._note(ledger, identity, None, State.ENDED, Copy(put.queue_offset, put.queue_offset, 0, put.phy_offset))
 
-    def _move(self, ledger: Ledger, message: StoredMessage, checks: int, added: Mapping[str, str]) -> None:
+    def move(self, ledger: Ledger, message: StoredMessage, checks: int, added: Mapping[str, str]) -> None:
         """Replace a half message by a copy at the queue's end, with the `added` properties. The transaction stays open.
 
         The old record then holds back neither the `Position` nor retention.
         """
         identity = half.identity(message)
-        offset = self._put(half.copy_of(message, added)).queue_offset
+        original = half.first_of(message)
+        with beyond_the_disk_limit(self._store):
+            put = self._put(half.copy_of(message, {**added, **half.naming(original)}))
         first = ledger.copies[identity].first if identity in ledger.copies else message.queue_offset
-        self._close(ledger, identity, message.queue_offset, State.ENDED, Copy(offset, first, checks))
+        ledger.agenda.move(message.queue_offset, put.queue_offset, put.phy_offset)
+        self._close(ledger, identity, message.queue_offset, State.ENDED, Copy(put.queue_offset, first, checks, original.phy_offset))
 
-    def _discard(self, ledger: Ledger, message: StoredMessage, checks: int) -> None:
+    def drop(self, ledger: Ledger, offset: int, message: StoredMessage | None) -> None:
+        """Close a half message that can never be delivered."""
+        self._close(ledger, 0 if message is None else half.identity(message), offset, State.ENDED)
+
+    def note_check(self) -> None:
+        self._checks += 1
+
+    def discard(self, ledger: Ledger, message: StoredMessage, checks: int) -> None:
         """Give a transaction up, and move its message to `CHECK_MAX_TOPIC`. Only the 1st, 2nd, 4th, 8th and so on is logged."""
         self.broker.topics.create(CHECK_MAX_TOPIC, 1)
-        self._put(half.copy_of(message, {}, CHECK_MAX_TOPIC))
+        with beyond_the_disk_limit(self._store):
+            self._put(half.copy_of(message, {}, CHECK_MAX_TOPIC))
         self._close(ledger, half.identity(message), message.queue_offset, State.DISCARDED)
         if (count := self.counts[State.DISCARDED]).bit_count() == 1:
             group = message.properties.get(PRODUCER_GROUP)
@@ -380,7 +398,8 @@ class Transactions(Feature):
         last op record.
         """
         others = ledger.unnamed(self._store.max_phy) if ledger.lacking else ()
-        self._put_encoded(half.op_record(offset, self.broker.now_ms(), self._store.config.store_host, others))
+        with beyond_the_disk_limit(self._store):
+            self._put_encoded(half.op_record(offset, self.broker.now_ms(), self._store.config.store_host, others))
         for other in others:
             ledger.lacking[other] = self._store.log.next_phy
 
@@ -406,10 +425,47 @@ class Transactions(Feature):
         self._recent.clear()
         if self.ledger is not None:
             self.ledger.undo(self._store.max_phy, trio.current_time())
-            self._sooner.set()
+        if self._checker is not None:
+            self._checker.ledger_changed()
+
+    # --- the two ends of the log
 
     def needed_from(self) -> int:
         return self.position.needed_from()
+
+    async def kept_from(self, wanted: int) -> int:
+        """The lowest log offset that open transactions need. The working master first rolls their half messages below `wanted`.
+
+        The answer passes a half message only when the `Position` has, and when the record that has replaced or ended it is on the disk.
+        """
+        disk = self._store.disk
+        service = self.broker.store_service
+        # These errors mean that the process has no free descriptor, that a queue cannot be read, or that a new role has truncated the log.
+        with suppress(DiskFull, OffsetOutOfRange, *UNUSABLE):
+            if (needed := await loaded(disk, self.needed_from)) < wanted:
+                with trio.move_on_after(ROLL_WAIT_S):
+                    await self._roll(needed, wanted)
+                needed = await loaded(disk, self.needed_from)
+            end = await loaded(disk, self.position.records_end)
+            with trio.move_on_after(ROLL_WAIT_S):
+                service.request_flush(end)
+                await service.flushed.reach(end)
+                # A failover may still remove a copy that the queues show.
+                return 0 if end and self.broker.unsure() else needed
+        return 0
+
+    async def _roll(self, needed: int, wanted: int) -> None:
+        """Roll the half messages from the log offset `needed` up to `wanted`, and wait until the saved `Position` has followed."""
+        ledger = self.ledger
+        checker = self._checker
+        if ledger is None or checker is None or not self.working:
+            return
+        if checker.is_worth_rolling(needed):
+            await checker.roll(wanted)
+        first_open = ledger.next_open(0)
+        while self.ledger is ledger and self.position.saved < first_open:
+            self._changed.set()
+            await self._saved.wait()
 
     async def truncating(self, at: int, tail: Iterable[Scanned]) -> None:
         await self.position.end_with(at)
@@ -426,13 +482,13 @@ class Transactions(Feature):
         self.census = Census(self._store, self._deleted)
         try:
             ledger = await self._recover()
+            checker = self._checker = Checker(self.broker, self, ledger)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._keep_saving, ledger)
-                await self._keep_checking(ledger)
+                nursery.start_soon(self._keep_saving, ledger, checker)
+                await checker.run()
         finally:
             self.ledger = None
-            self._orphans.clear()
-            self._resting = RestingOrphans()
+            self._checker = None
             self._recent.clear()
 
     async def _recover(self) -> Ledger:
@@ -455,210 +511,17 @@ class Transactions(Feature):
             self._changed.set()
         return ledger
 
-    async def _keep_saving(self, ledger: Ledger) -> None:
+    async def _keep_saving(self, ledger: Ledger, checker: Checker) -> None:
         """Move the saved `Position` to the oldest half message that may be open, at most every `SAVE_S`. Never returns."""
         while True:
             await self._changed.wait()
             await trio.sleep(SAVE_S)
             with suppress(DiskFull):  # no free descriptor: older offsets only make the next master read more
                 await self.position.save(ledger.settle(self._store.dispatched))
+            self._saved.notify_all()
             if not ledger.settled:
                 self._changed.set()
-
-    @property
-    def _first_s(self) -> float:
-        """How long after its arrival a half message gets its first look. Its first check may be due later."""
-        config = self.broker.config
-        return min(config.transaction_time_out, config.transaction_check_interval) / 1000
-
-    async def _keep_checking(self, ledger: Ledger) -> None:
-        """Look at each open half message when its time has come. Never returns."""
-        passed = 0
-        while True:
-            if trio.current_time() >= self._resting.look_at:
-                await self._look_at_resting(ledger)
-            if (due := ledger.take_due(trio.current_time(), self._first_s)) is None:
-                self._wake_at = min(ledger.next_due(self._first_s), self._resting.look_at)
-                with trio.move_on_at(self._wake_at):
-                    await self._sooner.wait()
-                continue
-            if self._passes_orphan(ledger, *due):
-                passed += 1
-                if not passed % ORPHANS_A_STEP:
-                    await trio.lowlevel.checkpoint()
-                continue
-            try:
-                await self._visit(ledger, *due)
-            except (WouldBlock, DiskFull) as error:
-                ledger.look_again(0.0, *due)
-                await wait_for_disk(error)
-            # No member has a sound copy now. This transaction stays open, and the others go on.
-            except Damaged:
-                ledger.look_again(trio.current_time() + RETRY_S, *due)
-            await trio.lowlevel.checkpoint()
-
-    def _passes_orphan(self, ledger: Ledger, offset: int, since: float) -> bool:
-        """Plan the next look at a known orphan without reading its record. Returns False if it needs a `_visit`.
-
-        It needs one if a producer has connected, if its topic was deleted, or if it is to be copied or discarded.
-        """
-        orphan = self._orphans.pop(offset, None)
-        config = self.broker.config
-        now = trio.current_time()
-        if orphan is None or ledger.state(offset) != State.OPEN:
-            return False
-        has_news = self.broker.clients.producers.get(orphan.group) or self._deleted.covers(orphan.topic, orphan.phy)
-        away_ms = orphan.away_ms(config, now - since)
-        if has_news or away_ms >= away_max_ms(config) or self._needs_copy(ledger, offset, orphan, away_ms):
-            return False
-        self._orphans[offset] = orphan
-        interval_ms = config.transaction_check_interval
-        # An orphan that is far from being discarded *rests*: one look in each check interval serves all resting orphans together.
-        if away_ms + (REST_INTERVALS + 1) * interval_ms < away_max_ms(config):
-            self._resting.add(orphan, (offset, since), self._circumstances(ledger), now, interval_ms / 1000)
-        else:
-            ledger.look_again(now + interval_ms / 1000, offset, since)
-        return True
-
-    def _circumstances(self, ledger: Ledger) -> object:
-        """What a look at an orphan depends on, besides the time and the producers. The resting orphans wake when this value changes."""
-        store = self._store
-        return self.broker.config, self._deleted.changes, store.min_phy, store.max_phy // store.log.segment_size, ledger.end // LATER_MAX
-
-    async def _look_at_resting(self, ledger: Ledger) -> None:
-        """Give each resting orphan a look of its own, if a producer has connected, the rest is over, or `_circumstances` has changed."""
-        resting = self._resting
-        now = trio.current_time()
-        has_producer = not self.broker.clients.producers.keys().isdisjoint(resting.groups)
-        if has_producer or now >= resting.until or resting.circumstances != self._circumstances(ledger):
-            self._resting = RestingOrphans()
-            async for offset, since in paced(resting.waits):
-                ledger.look_again(now, offset, since)
-        else:
-            resting.look_at = now + self.broker.config.transaction_check_interval / 1000
-
-    async def _visit(self, ledger: Ledger, offset: int, since: float) -> None:
-        """Read an open half message and do what is due for it. `since` is the Trio time from which its wait counts.
-
-        A producer is asked only after the commit of the copy that counts this check.
-        """
-        store = self._store
-        if ledger.state(offset) != State.OPEN:
-            return
-        message = await loaded(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset), is_patient=False)
-        # A request may have ended the transaction during the read.
-        if ledger.state(offset) != State.OPEN:
-            return
-        self._open_ops()
-        try:
-            if message is None or REAL_TOPIC not in message.properties:
-                raise MessageIllegal("its record has expired, was damaged and discarded by an operator, or has no destination topic")
-            if self._deleted.covers(message.properties[REAL_TOPIC], message.phy_offset):
-                self.end(ledger, message, State.ROLLED_BACK)
-                producer = None
-            else:
-                producer = self._act(ledger, message, since)
-        except MessageIllegal as error:
-            logger.error(
-                "the half message at offset %d is dropped: %s; its transaction is closed, and the message will not be delivered",
-                offset,
-                error,
-            )
-            self._close(ledger, 0 if message is None else half.identity(message), offset, State.ENDED)
-            producer = None
-        await self.broker.commit()
-        if producer is not None and message is not None:
-            self._ask(producer, message)
-
-    def _act(self, ledger: Ledger, message: StoredMessage, since: float) -> Connection | None:
-        """Decide for an open half message: look again later, copy it, discard it, or check it. Returns the producer to ask, if any.
-
-        A check counts only if a producer gets it.
-        """
-        config = self.broker.config
-        now = trio.current_time()
-        checks = half.checks_of(message)
-        interval_s = config.transaction_check_interval / 1000
-        own_s = half.own_wait_s(message)
-        first_s = config.transaction_time_out / 1000 if own_s is None else min(own_s, config.file_reserved_time * 3600)
-        due = since + (interval_s if checks or half.away_ms(message) else first_s)
-        if now < (next_look := min(due, since + interval_s)):
-            ledger.look_again(next_look, message.queue_offset, since)
-        elif now < due:
-            # The wait before the first check is longer than a check interval. The copy carries the rest of that wait.
-            self._move(ledger, message, 0, {WAIT_LEFT_MS: str(round((due - now) * 1000))})
-        elif checks >= config.transaction_check_max:
-            self._discard(ledger, message, checks)
-        elif not (producers := self._producers(message)):
-            self._wait_for_producers(ledger, message, since)
-        elif free := [conn for conn in producers if conn.counted <= UNSENT_BYTES_MAX]:
-            self._move(ledger, message, checks + 1, {CHECK_TIMES: str(checks + 1)})
-            # The producers take turns, because one of them may never answer.
-            return free[(message.born_ms + checks) % len(free)]
-        else:
-            # The connections of all producers are congested.
-            ledger.look_again(now + RETRY_S, message.queue_offset, since)
-        return None
-
-    def _wait_for_producers(self, ledger: Ledger, message: StoredMessage, since: float) -> None:
-        """Handle a half message whose check is due while no producer can be asked.
-
-        It is discarded after `away_max_ms`. Until then it waits, and a copy sometimes notes in the log for how long.
-        """
-        config = self.broker.config
-        now = trio.current_time()
-        checks = half.checks_of(message)
-        properties = message.properties
-        interval_ms = config.transaction_check_interval
-        orphan = Orphan(properties.get(PRODUCER_GROUP, ""), properties[REAL_TOPIC], message.phy_offset, half.away_ms(message))
-        away_ms = orphan.away_ms(config, now - since)
-        if away_ms >= away_max_ms(config):
-            self._discard(ledger, message, checks)
-        elif self._needs_copy(ledger, message.queue_offset, orphan, away_ms):
-            self._move(ledger, message, checks, {CHECK_TIMES: str(checks), AWAY_MS: str(away_ms + interval_ms)})
-        else:
-            ledger.look_again(now + interval_ms / 1000, message.queue_offset, since)
-            if len(ledger) > ORPHANS_A_STEP:
-                self._orphans[message.queue_offset] = orphan
-
-    def _needs_copy(self, ledger: Ledger, offset: int, orphan: Orphan, away_ms: int) -> bool:
-        """Whether an orphan is to be replaced by a copy at the queue's end.
-
-        Its wait may take days, and a copy at each look would fill the disk. So it is copied only when its wait has doubled, when it lies in
-        the older half of the log, where retention comes near, or when the next master would have to read many later transactions.
-        """
-        is_old = 2 * orphan.phy < self._store.min_phy + self._store.max_phy
-        is_too_soon = len(ledger) > ORPHANS_A_STEP and orphan.noted_ms > 0 and away_ms < UNNOTED_MS
-        has_doubled = away_ms >= 2 * orphan.noted_ms and not is_too_soon
-        return has_doubled or is_old or ledger.end - offset > LATER_MAX + 4 * len(ledger)
-
-    def _producers(self, message: StoredMessage) -> list[Connection]:
-        """The connected producers that may be asked about this half message.
-
-        They need the right to publish to its topic, because any user can join the group, and a check shows the message.
-        """
-        members = self.broker.clients.producers.get(message.properties.get(PRODUCER_GROUP, ""), ())
-        return [conn for conn in members if self.broker.guard.may_be_told(conn, message.properties[REAL_TOPIC], "Pub")]
-
-    def _ask(self, producer: Connection, message: StoredMessage) -> None:
-        """Send a check to a producer.
-
-        The header has the message's real topic, because the producer copies it into its answer (ref:features#T9).
-        """
-        topic = message.properties[REAL_TOPIC]
-        key = message.properties.get(UNIQ_KEY)
-        offset_id = message_id(encode_host(message.store_host), message.phy_offset)
-        header = CheckTransactionState(
-            tran_state_table_offset=message.queue_offset,
-            commit_log_offset=message.phy_offset,
-            topic=topic,
-            msg_id=key,
-            transaction_id=key,
-            offset_msg_id=offset_id,
-            bname=self.broker.config.broker_name,
-        )
-        producer.oneway(RequestCode.CHECK_TRANSACTION_STATE, header, half.as_checked(message, half.checks_of(message) + 1))
-        self._checks += 1
+            await checker.find_oldest()
 
     def parts(self) -> Iterator[Part]:
         """The open transactions, for the census."""
@@ -685,4 +548,24 @@ class Transactions(Feature):
         """
         totals = {"Committed": State.COMMITTED, "RolledBack": State.ROLLED_BACK, "Discarded": State.DISCARDED}
         numbers = {"Open": len(self.ledger or ()), **{name: self.counts[state] for name, state in totals.items()}, "Checks": self._checks}
-        return {f"transactions{name}": str(number) for name, number in numbers.items()}
+        return {f"transactions{name}": str(number) for name, number in numbers.items()} | self._warning()
+
+    @property
+    def oldest_age_ms(self) -> int:
+        """The age of the oldest open transaction whose first check has been due, or 0."""
+        oldest = None if self.ledger is None else self.ledger.agenda.oldest
+        return 0 if oldest is None else max(0, self.broker.now_ms() - oldest.began_ms)
+
+    def _warning(self) -> dict[str, str]:
+        """The status's warning about the oldest open transaction, if it is old enough for one."""
+        if self.ledger is None or (oldest := self.ledger.agenda.oldest) is None or self.oldest_age_ms < WARN_AFTER_MS:
+            return {}
+        if oldest.group in self.broker.clients.producers:
+            remedy = f"its checker has not decided it in {oldest.checks} checks, so look at the checker and its database"
+        else:
+            remedy = "no producer of that group is connected, so start one that has a checker"
+        text = (
+            f"a transaction of producer group {oldest.group!r:.255} has been open for {self.oldest_age_ms // 60_000:,} minutes: {remedy}; "
+            f"`trmq message transactions {shlex.quote(oldest.topic)}` lists it"
+        )
+        return {UNDECIDED_FIELD: text}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import itemgetter
 
 from trmq.broker.base.turns import clock_ms
 from trmq.broker.features.lite import search as lite
@@ -70,8 +71,11 @@ def _of_messages(opened: OpenStore) -> Iterator[Usage]:
     yield Usage(
         "popped_lite_messages", opened.lite.loans.leased, lite.LEASES_MAX, "pops get no new messages: acknowledge the popped messages"
     )
-    advice = "new transactions are refused: start the producers that can end the open transactions"
-    yield Usage("open_transactions", len(opened.transactions.ledger or ()), transactions.OPEN_MAX, advice)
+    if (ledger := opened.transactions.ledger) is not None:
+        group, count = max(ledger.agenda.counts.items(), key=itemgetter(1), default=("", 0))
+        advice = f"producer group {group!r:.255} can begin no transaction: start its producers, and look at their checker"
+        # The limit of a group is the number of free places, so each of its new transactions brings it two steps nearer.
+        yield Usage("open_transactions", count, max(1, (count + transactions.OPEN_MAX - len(ledger)) // 2), advice)
     timers = 0 if opened.timers.pending is None else sum(map(len, opened.timers.pending.timers.values()))
     yield Usage(
         "pending_timers", timers, opened.broker.config.timer_pending_max, "new scheduled messages are refused: raise timerPendingMax"

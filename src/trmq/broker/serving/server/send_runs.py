@@ -128,8 +128,7 @@ class SendRuns:
             return now_ms, timer_rules, False, None
         # A commit copies its half message, which is usually among the log's newest writes.
         opened.store.log.blocks.keep_recent_writes()
-        takes_half_messages = opened.transactions.refusal() is None
-        return now_ms, timer_rules, takes_half_messages, opened.transactions.open_half
+        return now_ms, timer_rules, opened.transactions.admits_all, opened.transactions.open_half
 
     def _admit(self, number: int, topic: str, unique: str | None, phy: int) -> str | None:
         """The kernel asks this before it encodes send `number` for log offset `phy`. Returns its UNIQ_KEY, or None to stop the run."""

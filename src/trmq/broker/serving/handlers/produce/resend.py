@@ -139,8 +139,7 @@ def _take(round_: Round, message: StoredMessage, queue_count: int, tail_start: i
         opened.pops.check()
         request = opened.pops.resends.for_pops(request, group, origin)
     if is_half:
-        if (refusal := opened.transactions.refusal()) is not None:
-            raise refusal
+        opened.transactions.admit(properties.get(names.PRODUCER_GROUP, ""))
         opened.appender.put_as_it_is(request.via(HALF_TOPIC, 0, request.properties))
     elif waits and broker.config.timer_wheel_enable:
         _put_timer(opened, request, due_ms, message.properties[names.TIMER_OUT_MS] if message.topic == TIMER_TOPIC else "")

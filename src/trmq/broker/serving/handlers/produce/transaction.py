@@ -63,7 +63,8 @@ def end_transaction(round_: Round, conn: Connection, command: Command) -> Answer
         broker.guard.check_topic(conn, command, recent.committed.topic, "Pub")
         if opened.transactions.commit_recent(ledger, recent):
             return _stored(round_, command)
-    message = read_nowait(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), offset))
+    present = opened.transactions.present_offset(ledger, offset, header.commit_log_offset)
+    message = read_nowait(store.disk, lambda: half.read(store, store.queue(HALF_TOPIC, 0), present))
     if message is not None:
         broker.guard.check_topic(conn, command, message.properties.get(REAL_TOPIC, HALF_TOPIC), "Pub")
     message = _checked(message, header)
@@ -93,12 +94,15 @@ def _checked(message: StoredMessage | None, header: EndTransaction) -> StoredMes
     Raises `RemoteProtocolError` otherwise. The first words of each refusal are Apache's.
     """
     if message is None:
-        problem = f"Find prepared transaction message failed: tranStateTableOffset names no half message; {AS_SENT}"
-    elif message.phy_offset != header.commit_log_offset:
+        problem = (
+            "Find prepared transaction message failed: tranStateTableOffset names no half message; either its transaction has ended and "
+            f"retention has removed it, or the offset is wrong: {AS_SENT}"
+        )
+    elif (named := _named(message, header)) is None:
         problem = f"The commit log offset wrong: commitLogOffset and tranStateTableOffset name different messages; {AS_SENT}"
     elif message.properties.get(PRODUCER_GROUP) != header.producer_group:
         problem = "The producer group wrong: producerGroup must be the group that sent the half message"
-    elif not _has_id(message, header):
+    elif not _has_id(named, header):
         problem = f"msgId names another message than the offsets do, so the half message may be lost; {AS_SENT}"
     elif not _is_for(message, header.topic, HALF_TOPIC):
         problem = (
@@ -107,6 +111,12 @@ def _checked(message: StoredMessage | None, header: EndTransaction) -> StoredMes
     else:
         return message
     raise RemoteProtocolError(problem, ResponseCode.SYSTEM_ERROR)
+
+
+def _named(message: StoredMessage, header: EndTransaction) -> StoredMessage | None:
+    """The half message, or its first one, whichever has the request's offsets. None if neither has them."""
+    offsets = header.tran_state_table_offset, header.commit_log_offset
+    return next((one for one in (message, half.first_of(message)) if (one.queue_offset, one.phy_offset) == offsets), None)
 
 
 def _has_id(message: StoredMessage, header: EndTransaction) -> bool:
