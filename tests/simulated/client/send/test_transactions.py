@@ -115,11 +115,8 @@ async def test_the_block_does_not_run_unless_the_half_message_is_safe(autojump_c
 
 
 async def test_an_operator_resumes_a_transaction_that_had_too_many_checks(autojump_clock: MockClock) -> None:
-    async with (
-        running(transactionCheckMax=15) as lab,
-        lab.connect() as mq,
-        mq.producer(checker=Checker(*[None] * 15, True).check) as producer,
-    ):
+    async with running() as lab, lab.connect() as mq, mq.producer(checker=Checker(*[None] * 15, True).check) as producer:
+        await mq.admin.update_broker_config(lab.address("a"), {"transactionCheckMax": "15"})
         async with producer.transaction("T", b"x") as transaction:
             transaction.leave_open()
         await trio.sleep(500)
