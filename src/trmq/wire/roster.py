@@ -6,6 +6,8 @@ The keys are the names of the groups. trmq's name server adds each group that re
 
 from __future__ import annotations
 
+import hashlib
+
 import msgspec
 
 from .codes import RequestCode
@@ -38,6 +40,24 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """True: a master has last seen messages that an application still has to get. False: it had none at its clean stop. None: unknown."""
     state_version: int = 0
     """The state version of a manual group's last master. Each promotion raises it."""
+    digests: dict[str, int] | None = None
+    """In the place of `topics`, for a reader who may not learn their names: the same table, by each name's `_digest`."""
+
+    @property
+    def knows_topics(self) -> bool:
+        return self.topics is not None or self.digests is not None
+
+    def queues_of(self, topic: str) -> int | None:
+        """The number of the topic's queues that take sends. None if the entry does not have the topic."""
+        if self.digests is not None:
+            return self.digests.get(_digest(topic))
+        return (self.topics or {}).get(topic)
+
+    def without_names(self) -> RosterEntry:
+        """This entry with `digests`. Like a route, it then tells only about a topic whose name the reader has."""
+        if self.topics is None:
+            return self
+        return msgspec.structs.replace(self, topics=None, digests={_digest(topic): count for topic, count in self.topics.items()})
 
     def encode(self) -> str:
         return msgspec.json.encode(self, order="sorted").decode()
@@ -57,6 +77,10 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
             return msgspec.json.decode(text, type=cls)
         except (msgspec.DecodeError, RecursionError):
             return cls(text)
+
+
+def _digest(topic: str) -> str:
+    return hashlib.blake2s(topic.encode(errors="replace"), digest_size=8).hexdigest()
 
 
 def retirement(name: str, cluster: str) -> list[tuple[int, dict[str, str]]]:
