@@ -82,7 +82,8 @@ def old_consumer_is_doubted(facts: rule.Facts, change: rule.Change) -> bool:
     that for no push or broadcasting consumer, and for none that is older than the change.
 
     pre: facts.differs is None
-    pre: not (change.has_expired | change.trail_is_newer | change.client_has_read)
+    pre: not (change.trail_is_newer | change.client_has_read)
+    pre: not change.has_expired or (not change.is_new_store and (facts.broadcasting or 0 < facts.subscribed_ms < change.ms))
     pre: not (change.group_has_read | change.group_is_newer) or facts.is_push or facts.broadcasting or 0 < facts.subscribed_ms < change.ms
     pre: not change.is_deletion or facts.broadcasting or not facts.is_member or facts.subscribed_ms < change.ms
     pre: not change.is_new_store or 0 < facts.subscribed_ms < change.ms
@@ -107,7 +108,7 @@ def beyond_the_end_skips_nothing(facts: rule.Facts, change: rule.Change, at: int
 
     pre: facts.differs is None and facts.same == 0 and facts.offset > facts.end and 0 <= at <= facts.end
     pre: 0 <= facts.committed <= facts.end and not (facts.is_slave | facts.given_out)
-    pre: not (change.has_expired | change.trail_is_newer | change.is_new_store)
+    pre: not (change.trail_is_newer | change.is_new_store)
     post: __return__ == max(at, facts.committed)
     """
     return _next_offset(facts, change, at)

@@ -37,6 +37,7 @@ USUAL = {
 BEYOND = {"end": ASKED - 1, "is_slave": False}
 JOB = {"own_place": False, "is_push": False, "broadcasting": False, "subscribed_ms": (0, *SINCE)}
 READ_BY_GROUP = JOB | {"group_has_read": True}
+EXPIRED = {"has_expired": True, "subscribed_ms": (0, *SINCE)}
 DELETED = {"is_deletion": True}
 NEW_MEMBER = DELETED | {"is_member": True, "broadcasting": False, "subscribed_ms": SINCE}
 NEW_STORE = {"is_new_store": True, "subscribed_ms": (0, *SINCE)}
@@ -48,7 +49,15 @@ SITUATIONS = {
     "it has not reached the change": (4, {"offset": 4}),
     "its group has committed in this log": (6, {"committed": 6}),
     "its group is further in this log": (ASKED, {"committed": (8, 9)}),
-    "the change has expired": (ASKED, {"has_expired": True, "end": (7, 10)}),
+    # --- retention has passed the change
+    "a library has started since": (ASKED, EXPIRED | {"is_push": True, "broadcasting": False}),
+    "a job's group is newer than that": (ASKED, EXPIRED | JOB | {"group_is_newer": True}),
+    "a tool commits after that": (ASKED, EXPIRED | JOB | {"is_commit": True, "is_member": False}),
+    "a job of an older group returns": (CHANGED_AT, EXPIRED | JOB | {"is_commit": False}),
+    "a file of offsets returns": (CHANGED_AT, EXPIRED | {"broadcasting": True}),
+    "it has run all the time": (CHANGED_AT, EXPIRED | {"subscribed_ms": BEFORE}),
+    "it returns beyond the end": (CHANGED_AT, EXPIRED | BEYOND),
+    "it is older than a store of long ago": (ASKED, EXPIRED | NEW_STORE | {"subscribed_ms": BEFORE}),
     # --- trails
     "its trail ends before the change": (CHANGED_AT, {"same": 3}),
     "its trail matches beyond the change": (6, {"same": 6}),

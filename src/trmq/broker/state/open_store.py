@@ -323,14 +323,15 @@ class OpenStore:
             self.system_queues[topic](queue_id, max_offset)
 
     def _group_made(self, group: str) -> None:
-        """Note the log's end at the creation of a group, if the table of deletions has entries and this broker serves as the master.
+        """Note the log's end at the creation of a group, if a deletion or a loss is recorded and this broker serves as the master.
 
-        The check of offsets then knows that the group's consumers have no offsets from a topic that was deleted earlier. Nothing is noted
-        for a group that had been deleted itself, nor when a group's record is replayed: that says nothing about the group's age.
+        The check of offsets then knows that the group's consumers have no offsets from before that change. Nothing is noted for a group
+        that had been deleted itself, nor when a group's record is replayed: that says nothing about the group's age.
         """
         broker = self.broker
         is_made_again = deletion.GROUP + group in broker.deleted.table
-        if broker.deleted.table and not is_made_again and not broker.is_slave and broker.rounds.serving:
+        has_change = bool(broker.deleted.table) or broker.divergences.may_reuse_offsets
+        if has_change and not is_made_again and not broker.is_slave and broker.rounds.serving:
             broker.divergences.note_made(deletion.GROUP + group, self.store.max_phy)
 
     def _topic_made(self, topic: str) -> None:

@@ -6,11 +6,12 @@ The configuration says what a broker is now. Two decisions need to know what the
 to a file first. A former slave may not: it copied the tail, so its master has lost data, and this may be the last copy. So a *demoted*
 master keeps its old role in the file, until a new master has accepted its log.
 
-**May a new master lack messages that consumers have read?** It may after a failover, a power cut or a lost disk. It then records a
-divergence (`divergences`). Earlier releases look for that here, in the fields from `partedAt` to `beganEmpty`.
+**May a new master lack messages that consumers have read?** It may after a failover, a power cut, a restore or a lost disk. It then
+records a divergence (`divergences`). Earlier releases look for that here, in the fields from `partedAt` to `beganEmpty`.
 
     {"role": "SLAVE", "clusterName": …, "brokerName": …, "brokerId": …, "storeId": …, "offsetsFollowLog": true,
-     "bootId": …, "partedAt": 8192, "partedMs": …, "wholeBelow": 8192, "beganEmpty": false, "stoodBack": false, "catchesUp": false}
+     "bootId": …, "partedAt": 8192, "partedMs": …, "wholeBelow": 8192, "beganEmpty": false, "stoodBack": false, "catchesUp": false,
+     "isRestored": false}
 
 The names of the fields are stored, so they stay: "parted" means diverged, and "stood back" means demoted.
 """
@@ -65,6 +66,8 @@ class Identity(Body):
     log_id: str = ""
     """The id of the store in which this log began, if that is another one. In a manual group, a slave that copies the whole log takes it
     from its master, and names it when it joins."""
+    is_restored: bool = False
+    """The store comes from a backup, and has neither led nor followed a master since. Consumers may have read a longer log."""
 
     @property
     def was_master(self) -> bool:
@@ -103,6 +106,16 @@ class Identity(Body):
             notes_removals=True,
             boot_id=boot_id,
             stood_back=False,
+            is_restored=False,
+        )
+
+    def as_restored(self) -> Identity:
+        """The identity of a store that is made from this one's backup: that of a new master, which makes a new store id at its start."""
+        # A store of Apache's has no role, and must still count as one at its first start.
+        if not self.role:
+            return Identity(is_restored=True)
+        return replace(
+            self, role="ASYNC_MASTER", broker_id=0, store_id="", log_id="", boot_id="", catches_up=False, stood_back=True, is_restored=True
         )
 
     def may_lack_records(self, host: Host, last_stop: str) -> bool:

@@ -9,7 +9,6 @@ import os
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from trmq.common.store_layout import COMMIT_LOG, RESTORING
 from trmq.config import read_updates, updates
@@ -78,15 +77,10 @@ def _link_log(link: Path, log: Path) -> None:
 
 
 def _forget_role(store: Path) -> None:
-    """Make a restored store that of a new master: reset its saved identity, and drop the saved changes of brokerRole and brokerId.
-
-    The next start makes a new store id. `stood_back` tells that start that consumers may have read a longer log.
-    """
+    """Make a restored store that of a new master: reset its saved identity, and drop the saved changes of brokerRole and brokerId."""
     disk = RealDisk(store)
-    if text := load_json_text(disk, identity.PATH):
-        old = decode_body(text, identity.Identity)
-        new = replace(old, role="ASYNC_MASTER", broker_id=0, store_id="", log_id="", boot_id="", catches_up=False, stood_back=True)
-        _rewrite(store, identity.PATH, encode_body(new))
+    old = decode_body(load_json_text(disk, identity.PATH) or b"{}", identity.Identity)
+    _rewrite(store, identity.PATH, encode_body(old.as_restored()))
     if text := load_json_text(disk, updates.PATH):
         kept = {key: update for key, update in read_updates(text).items() if key not in ("brokerRole", "brokerId")}
         _rewrite(store, updates.PATH, msgspec.json.encode(kept))
@@ -94,5 +88,6 @@ def _forget_role(store: Path) -> None:
 
 def _rewrite(store: Path, path: str, text: bytes) -> None:
     """Replace a file of the store, and remove its `.bak` copy, which has the old content."""
+    (store / path).parent.mkdir(exist_ok=True)
     (store / path).write_bytes(text)
     (store / f"{path}.bak").unlink(missing_ok=True)

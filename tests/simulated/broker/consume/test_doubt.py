@@ -72,12 +72,35 @@ async def test_no_restart_lets_a_broadcasting_consumer_skip_the_new_messages(aut
 
 
 @pytest.mark.slow
-async def test_a_loss_counts_no_longer_than_messages_are_kept(autojump_clock, monkeypatch):
-    monkeypatch.setattr("trmq.broker.serving.positions.divergence.KEPT_MIN_MS", 60_000)
-    async with promoted(5, 3, 6, file_reserved_time=0) as (two, client):
-        assert (await client.pull(offset=8, **WAITS)).code == MOVED
-        await trio.sleep(61)
-        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == OK
+async def test_a_loss_outlasts_the_retention_time(autojump_clock):
+    async with promoted(5, 3, 6, file_reserved_time=0) as (two, _):
+        await trio.sleep(3700)
+        await restart(two)
+        assert (await (await two.client("a1")).pull(offset=8, **WAITS)).code == MOVED
+
+
+@pytest.mark.parametrize(
+    ("group", "heartbeat", "code"), [("g", {"model": "BROADCASTING"}, MOVED), ("g", JOB, MOVED), ("newer", JOB, OK)], ids=str
+)
+async def test_a_quiet_queue_knows_of_a_loss_that_retention_has_passed(autojump_clock, group, heartbeat, code):
+    async with pair() as two:
+        await put(client := await two.client())
+        await client.pull(consumer_group="g")
+        await trio.sleep(1)
+        two.lab.crash("a")
+        master = two.lab.brokers["a1"]
+        await master.change_role("ASYNC_MASTER")
+        client = await two.client("a1")
+        for _ in range(12):
+            await client.send("busy", bytes(200_000))
+        await trio.sleep(1)
+        while len(master.store.log.segments) > 1:
+            assert await master.opened.store_service.cleaner.drop_lost(master.store.log.segments[0])
+        for number in range(6):
+            await put(client, b"new%d" % number)
+        await restart(two)
+        late = await named(two, "late", group=group, **heartbeat)
+        assert (await late.pull(offset=4, consumer_group=group, **WAITS)).code == code
 
 
 @pytest.mark.slow

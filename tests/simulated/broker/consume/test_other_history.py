@@ -65,7 +65,7 @@ async def test_a_consumer_that_had_read_on_gets_all_that_the_new_master_stores(s
 async def test_a_restart_right_after_the_switch_changes_nothing(autojump_clock: MockClock) -> None:
     async with promoted(5, 3, 6) as (two, _):
         for how, late_ms in (("kill", 0), ("power", 0), ("kill", 3_600_000)):
-            two.lab.world.host("broker-a1").crash(how)  # type: ignore[arg-type]
+            two.lab.world.host("broker-a1").crash(how, kept="none")  # type: ignore[arg-type]
             two.lab.world.host("broker-a1").clock.skew_ms = -late_ms
             await two.slave(1, broker_role="SYNC_MASTER", broker_id=0)
             client = await two.client("a1")
@@ -322,3 +322,22 @@ async def test_a_slave_does_not_vouch_for_the_commit_that_comes_with_a_pull(auto
         await trio.sleep(70)
         answer = await client.pull(offset=11, **WAITS)
         assert (answer.code, numbers(answer)[1]) == (MOVED, 5)
+
+
+# --- a trail without a recorded loss
+
+
+async def test_a_trail_beyond_the_end_counts_while_the_queue_has_uncommitted_messages(autojump_clock: MockClock) -> None:
+    async with pair(slaves=0, flush_disk_type="SYNC_FLUSH") as one, trio.open_nursery() as nursery:
+        client = await one.client()
+        await put(client, b"old")
+        (old,) = decode_records((await client.pull(offset=0)).body)
+        broker = one.lab.brokers["a"]
+        trail = f"2:{broker.store.max_phy + 500}:{old.store_ms + 1},0:{old.phy_offset}:{old.store_ms}"
+        broker.host.disk.latency = 1.0
+        nursery.start_soon(put, await one.client(name="sender"), b"new")
+        await trio.sleep(0.1)
+        reader = await one.client(name="reader")
+        assert broker.store.find_queue("T", 0).next_offset > broker.store.queue("T", 0).max_offset
+        await reader.ask(RequestCode.UPDATE_CONSUMER_OFFSET, UpdateConsumerOffset("g", "T", 0, 3, last_read=trail))
+        assert broker.offsets.query("g", "T", 0) == 1

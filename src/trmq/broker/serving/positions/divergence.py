@@ -3,12 +3,12 @@
 A *divergence* is a point from which this log may differ from a log that consumers have read. The first three events below record one, and
 the last removes one:
 
-    a new master may lack messages        it was a slave, has lost power, or has won an election that could not vouch for its log
+    a new master may lack messages        it was a slave, has lost power, is restored, or its election could not vouch for its log
     a new master may lack emptied queues  it copied the log after retention had taken their messages, and begins them at 0 again
     a slave joins with another log        or the name servers know of a master in between: this master had no sign of that at its start
     the former master joins, and is whole the promotion has lost nothing, so its record goes
 
-A restart records nothing, and ends nothing. A record counts until retention has passed it. Upholds P-ALO-1.
+A restart records nothing, and ends nothing. Nor does time end a record, because a consumer may stay away for any time. Upholds P-ALO-1.
 """
 
 from __future__ import annotations
@@ -26,8 +26,6 @@ from trmq.log import Store
 from trmq.replica.standing.identity import CLEAN
 from trmq.wire.headers.replica import JoinResponse
 
-KEPT_MIN_MS = 3_600_000
-"""A divergence or deletion counts for fileReservedTime, but at least this long: the log's last file stays even if that time is 0."""
 EARLIER_RELEASE_MS = 600_000
 """Earlier releases keep one divergence in `trmq/role.json`, for so long."""
 NO_LOSS = 1 << 62
@@ -39,20 +37,16 @@ def age_ms(store: Store, phy: int, ms: int) -> int:
     return store.now_ms() - store.ages_from(phy, ms)
 
 
-def kept_ms(store: Store) -> int:
-    return max(store.config.reserve_ms, KEPT_MIN_MS)
-
-
 def has_expired(store: Store, one: Divergence) -> bool:
-    """Whether retention has passed the divergence, or it is older than `kept_ms`."""
-    return one.end < store.min_phy or age_ms(store, one.end, one.ms) > kept_ms(store)
+    """Whether retention has passed the divergence. From then on it concerns fewer consumers: see `offset_rule.may_precede`."""
+    return one.end < store.min_phy
 
 
 def _drop_expired(opened: OpenStore) -> None:
-    """Remove the expired divergences. If no divergence and no deletion is left, forget which readers were checked."""
+    """Remove the expired record of a new store. If no divergence and no deletion is left, forget which readers were checked."""
     broker = opened.broker
     table = broker.divergences
-    table.keep([one for one in table.known if not has_expired(opened.store, one)])
+    table.keep([one for one in table.known if not (one.is_new_store and has_expired(opened.store, one))])
     if not table.known and not broker.deleted.table:
         table.forget_readers()
 
@@ -67,13 +61,16 @@ def note_new_master(opened: OpenStore) -> bool:
     failover = opened.failover
     end = opened.store.max_phy
     _drop_expired(opened)
-    if failover is None:
+    if identity.is_restored:
+        is_forced = False
+        is_new_store = False
+    elif failover is None:
         is_forced = False
         is_new_store = opened.last_stop == "new" and not identity.succeeds_another_master
     else:
         is_forced = generation_of(failover.serving.epoch) > generation_of(failover.position()[0])
         is_new_store = not end and opened.last_stop in CLEAN and not is_forced
-    may_lack_messages = is_forced or is_new_store or _may_lack_messages(opened)
+    may_lack_messages = is_forced or is_new_store or identity.is_restored or _may_lack_messages(opened)
     opened.broker.holders.log_may_lack_acks = may_lack_messages
     if may_lack_messages:
         # The winner of a forced switch may have written on while it was cut off. It cannot know where the other site's log left its own.

@@ -36,14 +36,12 @@ from trmq.wire.headers.pull import CHOSEN_AGO_MS, OFFSET_CHOSEN, PULL_LITE, PULL
 from trmq.wire.names import TOOLS_GROUP
 from trmq.wire.trail import Mark, read_trail
 
-from .divergence import age_ms, has_expired, kept_ms
+from .divergence import age_ms, has_expired
 from .offset_rule import ACCEPT, AWAIT_HEARTBEAT, Change, Facts, Plain, Verdict, judge_offset, may_precede
 
 logger = logging.getLogger("trmq.broker")
 
 Request: TypeAlias = PullMessage | UpdateConsumerOffset
-NO_END = 1 << 63
-"""Beyond all queue offsets."""
 HEARTBEAT_WAIT_S = client_times.NEXT_HEARTBEAT_S
 """Apache's clients send a heartbeat each 30 s. Behind Apache's proxy, it never comes on the connection of the pulls."""
 
@@ -96,7 +94,7 @@ def check_pull(opened: OpenStore, conn: Connection, command: Command, header: Pu
 def checked_commit(opened: OpenStore, conn: Connection, header: Request) -> int:
     """The offset to store for a commit. It is lowered if the consumer may have read messages that this log lacks."""
     broker = opened.broker
-    if not in_doubt(broker, header.topic):
+    if not header.last_read and not in_doubt(broker, header.topic):
         return header.commit_offset
     verdict = _check(opened, conn, header, header.commit_offset, is_commit=True)
     if isinstance(verdict, Plain):
@@ -227,6 +225,7 @@ def _changes(
     member = broker.clients.member(header.consumer_group, conn)
     of_client = NEVER_READ if member is None else table.reading(_place(header), member.client_id, facts.offset)
     of_group = table.reading(_place(header), ANY_MEMBER, facts.offset)
+    group_made_at = table.made_at.get(GROUP + header.consumer_group, -1)
     for one in table.known:
         if one.lacks_only_queues and not _is_concerned(opened, header, one):
             continue
@@ -237,7 +236,7 @@ def _changes(
             is_new_store=one.is_new_store,
             has_expired=has_expired(opened.store, one),
             trail_is_newer=trail.phy >= one.end,
-            group_is_newer=False,
+            group_is_newer=group_made_at >= one.end,
             client_has_read=of_client.ms >= one.ms,
             group_has_read=of_group.ms >= one.ms,
         )
@@ -252,9 +251,9 @@ def _changes(
             age_ms=age,
             is_deletion=True,
             is_new_store=False,
-            has_expired=age > kept_ms(opened.store),
+            has_expired=False,  # retention removes the entry of a deletion
             trail_is_newer=trail.same > 0,
-            group_is_newer=table.made_at.get(GROUP + header.consumer_group, 0) > end,
+            group_is_newer=group_made_at > end,
             client_has_read=of_client.deleted_at == end,
             group_has_read=of_group.deleted_at == end and not may_be_older,
         )
@@ -315,7 +314,7 @@ def _first_offset(opened: OpenStore, header: Request, queue: Queue | None, phy: 
 def compared(opened: OpenStore, queue: Queue, trail: str) -> Compared:
     """Compare a consumer's trail with this queue. A *mark* is one message of the trail: its offset, log offset and store time.
 
-    A mark beyond the queue's end is a mismatch on a master, but a slave may only lag.
+    A mark beyond the queue's end is a mismatch on a master, unless its record still waits for its commit. A slave may only lag.
     """
     index = queue.index
     store = opened.store
@@ -329,16 +328,21 @@ def compared(opened: OpenStore, queue: Queue, trail: str) -> Compared:
         # A damaged queue or record is no evidence of another log, so it counts as a match.
         return False
 
-    end = index.max_offset
-    # A master whose queue has all its appended messages cannot lag. A mark beyond its end names a message that it has lost.
-    if not opened.broker.is_slave and queue.next_offset == end:
-        end = NO_END
+    def may_be_on_its_way(mark: Mark) -> bool:
+        """Whether this queue may still get the message of a mark that is beyond its end."""
+        if mark.phy < index.end_phy:  # the queue has passed that log offset, and yet lacks the queue offset
+            return False
+        if opened.broker.is_slave:
+            return True
+        # A slave can show a record before its master has flushed it.
+        record = store.log.checked.record(mark.phy) if mark.offset < queue.next_offset else None
+        return record is not None and store_time(record) == mark.store_ms
+
     # Retention has removed the records of older marks, so they cannot be compared.
-    marks = [mark for mark in read_trail(trail) if mark.phy >= store.min_phy]
-    if any(mark.offset >= end and mark.phy < index.end_phy for mark in marks):
-        # The queue has passed the mark's log offset, and yet lacks its queue offset. That is another history, and no lag.
-        end = NO_END
-    marks = [mark for mark in marks if index.min_offset <= mark.offset < end]
+    marks = [mark for mark in read_trail(trail) if mark.phy >= store.min_phy and mark.offset >= index.min_offset]
+    beyond = [mark for mark in marks if mark.offset >= index.max_offset]
+    if beyond and may_be_on_its_way(beyond[0]) and may_be_on_its_way(beyond[-1]):
+        marks = marks[: -len(beyond)]
     matches = bisect_left(marks, True, key=is_missing)  # a match implies all earlier matches
     found = Compared(marks[matches - 1].offset + 1, marks[matches - 1].phy) if matches else Compared()
     return found if matches == len(marks) else found._replace(differs=marks[matches].offset, differs_ms=marks[matches].store_ms)
@@ -423,7 +427,7 @@ def mark_served(opened: OpenStore, conn: Connection, header: PullMessage) -> Non
     # An entry is needed if this consumer would be doubted without one, whatever offset within the queue it has by then.
     facts = _facts(opened, conn, header, queue, 0, Compared())
     changes = _changes(opened, conn, header, facts, Compared(), None)
-    if any(may_precede(facts, change._replace(client_has_read=False, group_has_read=False)) for _, change in changes):
+    if any(may_precede(facts, _unchecked(change)) for _, change in changes):
         table = broker.divergences
         member = broker.clients.member(group, conn)
         rewound_from = history.corrected.get(_correction(broker, header, "pull"))
@@ -432,3 +436,8 @@ def mark_served(opened: OpenStore, conn: Connection, header: PullMessage) -> Non
             table.note_reader(_place(header), ANY_MEMBER, reading)
         if member is not None and (facts.is_push or facts.broadcasting or facts.subscribed_ms):
             table.note_reader(_place(header), member.client_id, reading)
+
+
+def _unchecked(change: Change) -> Change:
+    """The change as it would look without the entries of `Divergences`. The next loss removes those of the newer groups."""
+    return change._replace(client_has_read=False, group_has_read=False, group_is_newer=change.is_deletion and change.group_is_newer)

@@ -74,7 +74,7 @@ class Change(NamedTuple):
     is_new_store: bool
     """The log began with this change, and may have replaced another one."""
     has_expired: bool
-    """Retention has passed the change, or the change is older than the time for which the broker keeps messages."""
+    """Retention has passed the change."""
     trail_is_newer: bool
     """A matching message of the trail was stored after the change."""
     group_is_newer: bool
@@ -126,7 +126,7 @@ def may_precede(facts: Facts, change: Change) -> bool:
         return False
     if facts.differs is not None:
         return True
-    if change.has_expired:
+    if change.has_expired and not _may_outlast_retention(facts, change):
         return False
     # Before its heartbeat, an older member looks like a job that has been checked.
     is_checked_job = change.group_has_read and shares_offsets(facts, change.ms) and (facts.is_member or change.age_ms > RETURN_MS)
@@ -138,6 +138,18 @@ def _shows_an_earlier_store(facts: Facts, change: Change) -> bool:
     # A clustering member may have such an offset from an operator. One that pulls before its heartbeat has brought it along.
     has_own_offset = facts.broadcasting or not (facts.is_member or facts.is_commit)
     return 0 < facts.subscribed_ms < change.ms or (facts.is_push and has_own_offset and _is_beyond_the_end(facts))
+
+
+def _may_outlast_retention(facts: Facts, change: Change) -> bool:
+    """Whether the consumer may still have an offset from before a change that retention has passed.
+
+    A quiet queue may get its next messages only after that. A consumer that has started since is safe if its offsets come from the broker.
+    """
+    if change.is_new_store:
+        return False
+    is_tool = facts.is_commit and not facts.is_member
+    is_older_job = shares_offsets(facts, change.ms) and not (change.group_is_newer or is_tool)
+    return facts.broadcasting or is_older_job or 0 < facts.subscribed_ms < change.ms or _is_beyond_the_end(facts)
 
 
 def _is_newer(facts: Facts, change: Change) -> bool:
