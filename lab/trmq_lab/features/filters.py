@@ -90,4 +90,4 @@ async def story(run: Run) -> None:
     run.note(filters.FilteringEnded(trio.current_time()))
 
 
-FEATURE = Feature(story, page=filters, config={"enable_property_filter": True}, movable=True)
+FEATURE = Feature(story, page=filters, config={"enable_property_filter": True}, unused=("P-FIL-4",), movable=True)

@@ -5,12 +5,15 @@ is true, false or unknown. A comparison is unknown if the property is missing, o
 number. For example, `price > 5` is unknown for a message without the property `price`. The consumer group receives exactly the messages for
 which its condition is true. A broker serves a pull with an SQL92 filter only with `enablePropertyFilter=true`, which is off by default.
 
+The consumers of one consumer group may use different filters, by tags or in SQL92, as they do during a rollout. A message then waits for a
+consumer that wants it (P-FIL-4).
+
 The clauses of this page are based on `ExpressionMessageFilter` and `SelectorParser.jj` in Apache RocketMQ's source code, and on the
 description of Apache RocketMQ in ref:features#4.
 
 **Not promised**:
 
-- trmq promises nothing for a consumer group whose consumers use different filters.
+- While the consumers of a consumer group use different filters, a queue may wait, and with it the later messages of any consumer.
 - After a consumer group has changed its filter, it might still receive a message that the new filter rejects, if that message was already
   waiting for a retry.
 """
@@ -18,6 +21,7 @@ description of Apache RocketMQ in ref:features#4.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import Any
 
 from trmq_specs.clause import FEATURE_MODES, Witnesses, clause
@@ -25,6 +29,8 @@ from trmq_specs.history import Event, History
 from trmq_specs.history.event import FeatureEvent, event
 
 SQL = "ref:features#4"
+RESTART_S = 15.0
+"""A consumer may be away for this long during a rollout."""
 Condition = tuple[Any, ...]
 """(">", name, number), ("IN", name, texts), ("IS NULL", name), ("NOT", condition), ("AND", *conditions) or ("OR", *conditions)."""
 
@@ -71,6 +77,74 @@ class FilteringEnded(FeatureEvent):
     """The faults are healed, and the consumers have had 60 s."""
 
     at: float
+
+
+@event
+class FilterPresent(FeatureEvent):
+    """A consumer of the group has started, and the broker knows that it wants the messages with these tags."""
+
+    at: float
+    member: str
+    tags: tuple[str, ...]
+
+
+@event
+class FilterGone(FeatureEvent):
+    """That consumer stops, or is killed."""
+
+    at: float
+    member: str
+
+
+@event
+class TaggedSent(FeatureEvent):
+    """A send has got SEND_OK. No consumer has started during it."""
+
+    at: float
+    id: int
+    tag: str
+
+
+@event
+class TaggedHandled(FeatureEvent):
+    """A consumer that wants the message has handled it."""
+
+    at: float
+    id: int
+
+
+@event
+class RolloutEnded(FeatureEvent):
+    """The faults are healed, and the consumers have had the same filter for 180 s."""
+
+    at: float
+
+
+class Rollout:
+    """Model: the consumers of one group, and for each tag the messages since the group has wanted it without a break."""
+
+    def __init__(self) -> None:
+        self.members: dict[str, tuple[str, ...]] = {}
+        self.sent: dict[str, list[TaggedSent]] = {}
+        self.wanted_until: dict[str, float] = {}  # `inf` while a consumer wants the tag
+
+    def step(self, event: object) -> None:
+        if isinstance(event, FilterPresent):
+            self.members[event.member] = event.tags
+            for tag in event.tags:
+                if self.wanted_until.get(tag, -inf) < event.at:
+                    self.sent[tag] = []
+                self.wanted_until[tag] = inf
+        elif isinstance(event, TaggedSent):
+            self.sent.setdefault(event.tag, []).append(event)
+        elif isinstance(event, FilterGone):
+            for tag in self.members.pop(event.member):
+                # Each consumer that stays has another filter then. If none stays, the next one may have any filter.
+                if not any(tag in tags for tags in self.members.values()):
+                    self.wanted_until[tag] = event.at + RESTART_S if self.members else -inf
+
+    def owed(self) -> list[TaggedSent]:
+        return [one for tag, until in self.wanted_until.items() if until == inf for one in self.sent[tag]]
 
 
 class Filters:
@@ -156,3 +230,28 @@ def every_match(history: History) -> Witnesses:
 )
 def nothing_for_a_bad_filter(history: History) -> Witnesses:
     return ((each, not each.size) for each in history.events if isinstance(each, BadFilterAnswered))
+
+
+@clause(
+    "P-FIL-4",
+    "No consumer passes over a message that another consumer of its consumer group wants, by pull or by pop. So if, from a message's send "
+    "on, the group always has a consumer whose filter selects that message, such a consumer receives it, at the latest 180 s after all "
+    "consumers have the same filter and the faults have ended. This also holds across a restart or a failover of the broker, and if "
+    "that consumer is away for up to 15 s while the others run. Exception: a consumer counts only from the moment at which its heartbeat "
+    "has reached the master. Exception: after a restart or a failover, the broker knows only the filters that have differed before; in "
+    "a group that agreed until then, each consumer counts again from its next heartbeat. Exception: the promise does not apply to a "
+    "message that faults have destroyed (P-LOSS-1), or that compaction or an operator has deleted or skipped.",
+    source=SQL,
+    kind="eventually",
+    mutants=("a_pull_skips_anothers_message", "a_pop_finishes_anothers_message", "no_claim_lingers", "a_new_master_inherits_no_claim"),
+    upstream="loses the messages that the filter of a queue's consumer rejects",
+    modes=FEATURE_MODES,
+    visible="client",
+)
+def none_is_passed_over(history: History) -> Witnesses:
+    model = Rollout()
+    for one in history.of(FilterPresent, FilterGone, TaggedSent, RolloutEnded):
+        model.step(one)
+        if isinstance(one, RolloutEnded):
+            handled = {each.id for each in history.events if isinstance(each, TaggedHandled)}
+            yield from ((sent, sent.id in handled) for sent in model.owed())

@@ -160,6 +160,9 @@ PARTS = (
     Part(
         "trmq/divergences.json", "where consumers may have read another log", Backup.COPIES, Resync.MOVES, spare=BAK, mend=Mend.FROM_MEMBER
     ),
+    Part(
+        "trmq/disputed-filters.json", "the filters of groups that disagree", Backup.COPIES, Resync.MOVES, spare=BAK, mend=Mend.FROM_MEMBER
+    ),
     Part("trmq/clock.json", "the broker group's clock", Backup.COPIES, Resync.MOVES, spare=BAK, mend=Mend.BY_OWNER),
     Part(
         "trmq/pop-database",

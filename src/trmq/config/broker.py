@@ -239,9 +239,6 @@ class BrokerConfig(MachineConfig):
     )
     # --- pulls and queries
     enable_property_filter: bool = f.flag(False, "serve pulls with an SQL92 filter")
-    strict_subscriptions: bool = f.flag(
-        False, "refuse a consumer whose topics or filters differ from those of the other consumers of its group"
-    )
     long_polling_enable: bool = f.flag(True, "hold a pull until a message arrives")
     short_polling_time_mills: int = f.whole(1_000, "ms for which a pull is held if longPollingEnable is false", 1)
     access_message_in_memory_max_ratio: int = f.whole(40, "percent of memory assumed to be page cache of the log", 1, 100)

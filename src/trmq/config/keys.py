@@ -52,6 +52,9 @@ UNSUPPORTED: dict[str, UnsupportedKey] = {
     "tls.test.mode.enable": UnsupportedKey(
         ("false",), "trmq does not generate a test certificate; set it to false, and set tls.server.certPath", warns=True
     ),
+    "strictSubscriptions": UnsupportedKey(
+        ("false",), "remove it, because messages now wait for the consumer that wants them, and no consumer is refused", warns=True
+    ),
     "socksProxyConfig": UnsupportedKey(("", "{}"), "connections are made directly"),
     "storeType": UnsupportedKey(("default",), "trmq supports only Apache's default storage format, without RocksDB"),
     "configManagerVersion": UnsupportedKey(("v1",), "trmq supports only Apache's default storage format, without RocksDB"),

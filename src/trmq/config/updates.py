@@ -39,7 +39,6 @@ GROUP_KEYS = frozenset(
         "idleGroupExpirySec",
         "notifyConsumerIdsChangedEnable",
         "enablePropertyFilter",
-        "strictSubscriptions",
         "slaveReadEnable",
         "longPollingEnable",
         "shortPollingTimeMills",

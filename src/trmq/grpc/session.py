@@ -18,6 +18,7 @@ from typing import NamedTuple, TypeVar
 
 import attrs
 import trio
+from msgspec.structs import replace
 
 from trmq.broker.services.access.policy import on_group, on_topic
 from trmq.client.core.calls import API_TIMEOUT
@@ -38,12 +39,12 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX, FRAME_BYTES_MAX
 from trmq.wire.headers.admin import GetSubscriptionGroupConfig
 from trmq.wire.headers.pull import UnregisterClient
-from trmq.wire.pop import LIMITS_ATTEMPTS
+from trmq.wire.pop import LIMITS_ATTEMPTS, UNCONFIGURED
 
 from . import schema as pb
 from .access import Access, User
 from .broker_requests import BrokerRequests
-from .flow import Background, BugHandler, Flow, Tasks
+from .flow import Background, BugHandler, Flow, Tasks, gather, ignoring_errors
 from .http2 import Call, Channel
 from .keeper import Keeper, holder_of
 from .leases import ALIVE_S, ALIVE_S_OF, Leases
@@ -52,7 +53,7 @@ from .meter import Meter
 from .receive_plan import ReceivePlan
 from .status import check_count
 from .ticker import Ticker
-from .topics import Topics
+from .topics import Topic, Topics
 from .unanswered import Unanswered
 
 T = TypeVar("T")
@@ -62,6 +63,8 @@ ROUTES_S = client_times.ROUTE_POLL_S
 """A session looks for the brokers that may check its transactions as often as a client asks for a route."""
 GROUP_FRESH_S = 5.0
 """How long the sessions share a broker's answer about a group."""
+ANNOUNCE_S = 1.0
+"""The longest time for which a consumer's start waits until the brokers know its filters."""
 IDLE_AFTER_S = 60.0
 """A push consumer is idle when it has got no message for this long."""
 IDLE_PROBE_S = 30.0
@@ -81,8 +84,13 @@ class KnownGroup(NamedTuple):
     """A broker's cached answer about a consumer group. With `limits_attempts`, that broker makes the dead letters itself."""
 
     config: SubscriptionGroupConfig
+    fifo_config: SubscriptionGroupConfig
+    """The configuration in FIFO topics. It is orderly also if no operator has configured the group."""
     limits_attempts: bool
     fresh_until: float
+
+    def config_in(self, topic: Topic | None) -> SubscriptionGroupConfig:
+        return self.fifo_config if topic is not None and topic.is_fifo else self.config
 
 
 @attrs.define(eq=False)
@@ -281,18 +289,54 @@ class ClientSession:
     def leave(self) -> None:
         """Record that the client shuts down. The session's task then ends the session."""
         self.leaving = True
+        # The next version of the application may start at once. The brokers must not take the two for members that disagree.
+        for conn in self.links.connections() if self.group else ():
+            conn.request_then(RequestCode.UNREGISTER_CLIENT, UnregisterClient(self.client_id, None, self.group), b"", lambda answer: None)
         self._chores.note_change()
 
+    def announce(self) -> Flow[None]:
+        """Send the client's subscriptions to the masters of its topics, and wait up to `ANNOUNCE_S` for their answers.
+
+        Until a broker knows them, members of the group with other filters may skip this client's messages.
+        """
+        body = encode_body(HeartbeatData(self.client_id, [], self._consumers()))
+        topics = filter(None, map(self.shared.topics.known.get, self.subscriptions))
+        masters = {broker: topic.name for topic in topics for broker in topic.brokers if self.shared.topics.is_up(topic.name, broker)}
+        answered = trio.Event()
+
+        def tell(broker: str, topic: str) -> Flow[None]:
+            conn = self.links.connected(topic, broker) or (yield from self.links.connect(topic, broker))
+            if not self.leaving:
+                yield lambda resume: conn.request_then(RequestCode.HEART_BEAT, None, body, resume, self.language)
+
+        def tell_all() -> Flow[None]:
+            yield from gather([ignoring_errors(tell(broker, topic)) for broker, topic in masters.items()])
+            answered.set()
+
+        async def wait() -> None:
+            with trio.move_on_after(ANNOUNCE_S):
+                await answered.wait()
+
+        self.background.start(tell_all())
+        yield from self.shared.tasks.wait(wait)
+
+    def _consumers(self) -> list[ConsumerData]:
+        return [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []
+
     def group_config(self, caller: Caller, topic: str, broker: str, group: str, *, fresh: bool = False) -> Flow[SubscriptionGroupConfig]:
-        """Return a consumer group's configuration at a broker group, and update `limits_attempts`. `fresh` bypasses the shared cache."""
+        """Return a consumer group's configuration for a topic at a broker group, and update `limits_attempts`.
+
+        `fresh` bypasses the shared cache.
+        """
         if (known := self.shared.groups.get((broker, group))) is None or fresh or trio.current_time() >= known.fresh_until:
             fields = GetSubscriptionGroupConfig(group)
             answer = yield from self.links.request_with_retry(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
             config = decode_body(answer.body, SubscriptionGroupConfig)
+            fifo_config = replace(config, consume_message_orderly=True) if UNCONFIGURED in answer.ext else config
             fresh_until = trio.current_time() + GROUP_FRESH_S
-            known = self.shared.groups[broker, group] = KnownGroup(config, LIMITS_ATTEMPTS in answer.ext, fresh_until)
+            known = self.shared.groups[broker, group] = KnownGroup(config, fifo_config, LIMITS_ATTEMPTS in answer.ext, fresh_until)
         self.limits_attempts[broker] = known.limits_attempts
-        return known.config
+        return known.config_in(self.shared.topics.known.get(topic))
 
     # --- the session's task
 
@@ -386,12 +430,13 @@ class ClientSession:
         A broker can send a transaction check only over an open connection. The heartbeat names each transactional topic as a producer
         group, but only while the client can get the checks here.
         """
-        consumers = [ConsumerData(self.group, "CONSUME_POP", subscription_data_set=list(self.subscriptions.values()))] if self.group else []
         producers = [ProducerData(topic) for topic in self.transactional] if self._listens else []
         if self._is_asked and not producers:
             await self._withdraw_producer()
         self._is_asked = bool(producers)
-        self.links.send_heartbeat(encode_body(HeartbeatData(self.client_id, producers, consumers)), self.language, is_probe=is_probe)
+        self.links.send_heartbeat(
+            encode_body(HeartbeatData(self.client_id, producers, self._consumers())), self.language, is_probe=is_probe
+        )
         if producers and trio.current_time() >= self._routes_asked_at + ROUTES_S:
             self._routes_asked_at = trio.current_time()
             async for name in paced(list(self.transactional)):

@@ -70,6 +70,10 @@ class Topic:
     acting: set[str] = attrs.Factory(set)
     """The broker groups whose master is down, and for which the route names a slave in its place."""
 
+    @property
+    def is_fifo(self) -> bool:
+        return self.types == (MessageType.FIFO,)
+
     def needs_roster(self, route: TopicRoute) -> bool:
         """Whether the route may lack queues of this topic, so that `follow` needs the roster too."""
         has_new_slave = any(name not in self.brokers for name in route.brokers.keys() - route.masters().keys())

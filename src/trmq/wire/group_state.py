@@ -20,6 +20,8 @@ SHOWN_TOPICS_MAX = 8
 """The most subscriptions that are kept for each member."""
 SHOWN_CHARS_MAX = 127
 """The topic and the filter of a kept subscription are cut to this length."""
+WAITING_FIELD = "trmqWaitsForMember"
+"""A key of GET_BROKER_RUNTIME_INFO: the warning about messages that have long waited, because a group's members disagree."""
 
 
 class GetGroupState(Header):
@@ -71,6 +73,8 @@ class QueueState(Body, omit_defaults=True, gc=False):
     """The deliveries of the oldest popped message, if it blocks an orderly queue."""
     owner_only_commits: bool = False
     """This broker has answered no pull of the queue, so `in_flight` lacks what the owner fetched before a restart or a failover."""
+    waits_for_member: bool = False
+    """A reader has stopped at a message, or has left it, because only another member wants it."""
 
     @property
     def lag(self) -> int:
@@ -91,6 +95,8 @@ class TopicState(Body, omit_defaults=True, gc=False):
     failures: int = 0
     refusal: str = ""
     """Why the broker's settings keep the group from reading."""
+    absent_filters: list[str] = field(default_factory=list)
+    """The filters of members that were there a short time ago. Their messages still wait for them."""
 
 
 class MemberState(Body, omit_defaults=True, gc=False):

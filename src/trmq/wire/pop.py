@@ -29,6 +29,8 @@ OF_A_SLAVE = 1_000
 """A slave's handles have this plus its broker id as `revive_qid`. So no other broker takes them for its own, whatever the clocks say."""
 LIMITS_ATTEMPTS = "trmqLimitsAttempts"
 """trmq's own field of the answer with a group's settings: this broker makes the dead letters of pops itself."""
+UNCONFIGURED = "trmqUnconfigured"
+"""Another such field: the group was created automatically, and an operator has at most paused it or limited its rate."""
 PLAIN = "0"
 """The flag of a queue of the topic itself."""
 RETRY_V1 = "1"

@@ -7,6 +7,7 @@ from functools import partial
 
 import attrs
 
+from chaos.features.rollout_scenarios import a_filter_changes
 from chaos.features.waiting_scenarios import timers_are_counted, transactions_stay_open, transactions_stay_undecided
 from support.seeded import Bug, load_bugs
 from trmq_lab.features.search import FeatureStory
@@ -14,7 +15,7 @@ from trmq_specs.history import History
 
 SEEDS = range(12)
 """For a bug that names none."""
-WRITTEN = {story.__name__: story for story in (transactions_stay_open, transactions_stay_undecided, timers_are_counted)}
+WRITTEN = {story.__name__: story for story in (transactions_stay_open, transactions_stay_undecided, timers_are_counted, a_filter_changes)}
 """The stories that a bug may name. A bug that names none gets random runs of its feature."""
 
 

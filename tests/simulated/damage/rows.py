@@ -102,6 +102,7 @@ ROWS = (*OF_MESSAGES, *SMALL)
 OF_APACHE = "only Apache's broker writes it"
 AFTER_A_LOSS = "it exists only after a fault that takes data, and damage beside that is outside the fault model"
 ABSENT = {
+    "trmq/disputed-filters.json": "It exists only after the members of a consumer group have had different filters.",
     "config": "each table of trmq's has a row; only Apache's broker reads the others",
     "trmq": "each file in it has a row",
     "trmq/pop-database": "it exists only beside Apache's kvStore",

@@ -104,6 +104,27 @@ async def test_members_with_different_subscriptions_are_named_until_one_leaves(a
         assert await causes(mq) == {}
 
 
+async def test_a_waiting_queue_is_explained_also_while_the_other_member_restarts(autojump_clock):
+    async with running() as lab, AsyncExitStack() as stack:
+        mq, _ = await member(stack, lab, "one", filter="paid")
+        await mq.admin.create_topic("T", queues=2)
+        async with AsyncExitStack() as short:
+            _, other = await member(short, lab, "two", filter="refunded")
+            lab.nursery.start_soon(work, other)
+            await trio.sleep(35)
+            async with mq.producer() as producer:
+                for _ in range(2):
+                    await producer.send("T", b"x", tag="refunded")
+            await trio.sleep(150)
+            (finding,) = (await group_view(mq, "g"))["findings"]
+            assert (finding["cause"], finding["stuck"], finding["values"]["waiting"]) == ("different_subscriptions", True, 1)
+        await trio.sleep(5)
+        (finding,) = (await group_view(mq, "g"))["findings"]
+        assert (finding["stuck"], finding["values"]["absent"]) == (False, ["T (refunded)"])
+        await trio.sleep(60)
+        assert await causes(mq) == {}
+
+
 async def test_the_queues_of_all_broker_groups_count_against_the_members(autojump_clock):
     async with running("a", "b") as lab, lab.connect() as mq, AsyncExitStack() as stack:
         await mq.admin.create_topic("T", queues=1)

@@ -18,6 +18,7 @@ from trmq.broker.base.commit.batcher import WriteBatcher
 from trmq.broker.base.latest import Latest
 from trmq.broker.base.master_work import with_room
 from trmq.broker.services.access.guard import Guard
+from trmq.broker.services.clients.disputes import Disputes
 from trmq.broker.services.clients.holders import Holders
 from trmq.broker.services.clients.holds import HoldDriver
 from trmq.broker.services.clients.registry import Clients
@@ -69,6 +70,7 @@ class BrokerServices:
     clients: Clients[Connection]
     holds: HoldDriver[Connection]
     holders: Holders
+    disputes: Disputes
     guard: Guard
     stats: BrokerStats
     disk_full: DiskFullReporter

@@ -162,6 +162,7 @@ class OpenStore:
             clients=broker.clients,
             holds=broker.holds,
             holders=broker.holders,
+            disputes=broker.disputes,
             guard=broker.guard,
             stats=broker.stats,
             disk_full=broker.disk_full,

@@ -24,6 +24,7 @@ from trmq.broker.services.access import users
 from trmq.broker.services.access.guard import Guard
 from trmq.broker.services.access.users import UserTable
 from trmq.broker.services.changes.base import Changes
+from trmq.broker.services.clients.disputes import Disputes
 from trmq.broker.services.clients.holders import Holders
 from trmq.broker.services.clients.holds import HoldDriver, SuspendedPulls
 from trmq.broker.services.clients.housekeeping import ClientHousekeeping
@@ -36,8 +37,9 @@ from trmq.broker.services.fitness.reserve import Reserve
 from trmq.broker.services.stats import BrokerStats
 from trmq.broker.services.write.disk_full import DiskFullReporter
 from trmq.broker.services.write.send_limits import SendLimits
-from trmq.broker.tables import deletion, divergences, groups, mappings, topics
+from trmq.broker.tables import deletion, disputed_filters, divergences, groups, mappings, topics
 from trmq.broker.tables.deletion import DeletedTopics
+from trmq.broker.tables.disputed_filters import DisputedFilters
 from trmq.broker.tables.divergences import Divergences
 from trmq.broker.tables.forced_tails import ForcedTails
 from trmq.broker.tables.groups import GroupTable
@@ -128,6 +130,7 @@ class BrokerProcess:
     modes: OnceStoreIsLoaded[ModeTable]
     """Which consumer groups pop instead of pulling."""
     divergences: OnceStoreIsLoaded[Divergences]
+    disputed_filters: OnceStoreIsLoaded[DisputedFilters]
     deleted: OnceStoreIsLoaded[DeletedTopics]
     offset_writer: WhileStoreRunsRounds[OffsetWriter]
     latest_changes: WhileRoundServes[Changes]
@@ -141,6 +144,7 @@ class BrokerProcess:
     producer_joined: Broadcast
     notices: WhileRoundServes[RebalanceNotifier]
     holds: WhileRoundServes[HoldDriver[Connection]]
+    disputes: WhileRoundServes[Disputes]
     throttles: WhileRoundServes[Throttles]
     send_limits: OnceStoreIsLoaded[SendLimits]
     holders: WhileMasterServes[Holders]
@@ -224,6 +228,7 @@ class BrokerProcess:
         self.delay_table = self.tables.add(DelayTable())
         self.modes = self.tables.add(ModeTable(partial(self.metadata.mark, modes.PATH)))
         self.divergences = self.tables.add(Divergences(partial(self.metadata.mark, divergences.PATH)))
+        self.disputed_filters = self.tables.add(DisputedFilters(partial(self.metadata.mark, disputed_filters.PATH)))
         self.deleted = DeletedTopics(partial(self.metadata.mark, deletion.PATH))
         self.latest_changes = Changes(self.tables, self.deleted, self.metadata)
         self.metadata.register(mappings.PATH, self.topics.encode_mappings, optional=True)
@@ -239,6 +244,7 @@ class BrokerProcess:
         self.clients.on_producer = self.producer_joined.notify_all
         self.notices = RebalanceNotifier(self.clients, lambda: self.config.notify_consumer_ids_changed_enable)
         self.holds = HoldDriver(SuspendedPulls(config.holds_max), Connection.flush_now)
+        self.disputes = Disputes(self.clients, self.disputed_filters, self.holds)
         self.throttles = Throttles(self.groups, self.holds, self.now_ms)
         self.send_limits = SendLimits(self.topics, self.users, self.guard)
         self.holders = Holders()

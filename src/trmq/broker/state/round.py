@@ -141,6 +141,8 @@ class Round:
         )
         broker.registration.begin_round(config)
         broker.housekeeping.offset_watch.begin_again()
+        broker.disputes.begin_round(is_master=not broker.is_slave)
+        nursery.start_soon(broker.disputes.run, lambda: self.replication.link_is_up)
         opened.batcher.begin_round()
         opened.clock_keeper.begin_round(self.replication)
         holders = rule or self.replication.replicas

@@ -281,22 +281,35 @@ def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Fi
     if group.broadcasts:
         return
     # Members that pop may have different topics: each pops only its own, and an endpoint may not have seen them all. But their filters for
-    # one topic must be equal, because a pop skips the messages that its filter rejects for the whole group.
+    # one topic must be equal, or some messages wait for one kind of member.
     if group.pops:
         first: dict[str, MemberState] = {}
         pairs = ((first.setdefault(topic, member), member, topic) for member in members for topic in member.filters)
         differing = next(([one, other] for one, other, topic in pairs if one.filters[topic] != other.filters[topic]), [])
     else:
         differing = list({member.digest: member for member in members}.values())
+    waiting = [place for place in group.places if place.queue.waits_for_member]
+    waits = f" Messages wait in {_some(waiting)}." if waiting else ""
+    values = {"waiting": len(waiting)}
     if len(differing) > 1:
         shown = {member.client_id: subscriptions_of(member) for member in differing[:NAMED_MAX]}
         each = "; ".join(f"{client} has {text}" for client, text in shown.items())
-        text = f"The group's consumers have different subscriptions, so some messages reach nobody: {each}."
-        remedy = "Give all consumers the same topics and filters, or give each service a group of its own."
+        text = f"The group's consumers have different subscriptions, and a message waits for a consumer that wants it: {each}.{waits}"
+        remedy = "Finish the rollout. If this is none, give all consumers the same topics and filters, or each service a group of its own."
         topics = {topic for member in differing for topic in member.filters}
         unread = {topic for topic in topics if not group.pops and any(topic not in member.filters for member in differing)}
-        places = [place for place in standing if place.topic.topic in unread]
-        yield Finding(cause=Cause.DIFFERENT_SUBSCRIPTIONS, stuck=True, text=text, remedy=remedy, values={"members": shown}, places=places)
+        places = [place for place in standing if place.topic.topic in unread or place.queue.waits_for_member]
+        yield Finding(Cause.DIFFERENT_SUBSCRIPTIONS, True, text, remedy, values | {"members": shown}, places)
+    elif waiting:
+        absent = sorted({f"{place.topic.topic} ({text})" for place in waiting for text in place.topic.absent_filters})[:NAMED_MAX]
+        if absent:
+            text = f"A consumer with another filter was in the group a moment ago, and may be restarting: {', '.join(absent)}.{waits}"
+            remedy = "Wait: the group goes on without that consumer within a minute."
+        else:
+            text = f"A reader of the group has another filter than its consumers, and may skip none of their messages.{waits}"
+            remedy = "Give that reader a group of its own."
+        places = [place for place in standing if place.queue.waits_for_member]
+        yield Finding(Cause.DIFFERENT_SUBSCRIPTIONS, False, text, remedy, values | {"members": {}, "absent": absent}, places)
 
 
 def subscriptions_of(member: MemberState) -> str:

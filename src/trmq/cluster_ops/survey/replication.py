@@ -13,6 +13,7 @@ from trmq.common.usage import FULL_FIELD, NEARLY_FULL_FIELD
 from trmq.wire.bodies.report import HARuntimeInfo
 from trmq.wire.bodies.sites import names_in
 from trmq.wire.certificate_end import CERTIFICATE_FIELD
+from trmq.wire.group_state import WAITING_FIELD
 from trmq.wire.signature import AWAITS_USERS
 from trmq.wire.transaction import UNDECIDED_FIELD
 
@@ -29,7 +30,7 @@ SILENT_MS = 20_000
 """A link counts as broken after this long without data. Masters send a heartbeat every 5 s (haSendHeartbeatInterval)."""
 SKEW_MAX_MS = 5000
 """A wall clock that is further from its group's clock is a problem."""
-WARNING_FIELDS = "haMissedMaster", AWAITS_USERS, NEARLY_FULL_FIELD, CERTIFICATE_FIELD, UNDECIDED_FIELD
+WARNING_FIELDS = "haMissedMaster", AWAITS_USERS, NEARLY_FULL_FIELD, CERTIFICATE_FIELD, UNDECIDED_FIELD, WAITING_FIELD
 """The fields of a broker's runtime info that hold a warning."""
 FOLLOWING = "following"
 """The `haState` of a trmq slave that is connected to its master."""

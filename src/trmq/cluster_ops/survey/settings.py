@@ -18,7 +18,7 @@ KEYS = (
     *("inSyncReplicas", "minInSyncReplicas", "enableAutoInSyncReplicas", "allAckInSyncStateSet"),
     *("authenticationEnabled", "authorizationEnabled", "signatureNonceRequired"),
     *("autoCreateTopicEnable", "autoCreateSubscriptionGroup", "defaultTopicQueueNums", "defaultMessageRequestMode"),
-    *("strictSubscriptions", "slaveReadEnable", "timerWheelEnable", "timerMaxDelaySec", "idleGroupExpirySec", "recallMessageEnable"),
+    *("slaveReadEnable", "timerWheelEnable", "timerMaxDelaySec", "idleGroupExpirySec", "recallMessageEnable"),
     *("rejectTransactionMessage", "transactionTimeOut", "transactionCheckInterval", "transactionCheckMax"),
 )
 """With another value of these keys, the next master keeps, accepts or delivers other messages."""

@@ -15,10 +15,15 @@ export const FINDINGS = {
     "如果是设置导致的，请修改该组、主题或 Broker 的设置；如果是访问控制导致的，请检查消费者的用户名和密码，并授予该组及其主题的 Sub 权限（`trmq user show`）。",
   ],
   no_member: (v, group) => [`没有在线的消费者，有 ${number(v.lag)} 条消息在等待。`, `请启动该组的消费者。如果不再需要该组，请运行 \`trmq group delete ${group} --yes\`。`],
-  different_subscriptions: (v) => [
-    `各消费者的订阅关系不一致，部分消息无人消费：${Object.entries(v.members).map(([client, text]) => `${client} 订阅了 ${text}`).join("；")}。`,
-    "请让所有消费者使用相同的主题和过滤条件，或为每个服务使用单独的消费者组。",
-  ],
+  different_subscriptions: (v) => {
+    const waits = v.waiting ? `有 ${number(v.waiting)} 个队列中的消息在等待。` : "";
+    if (v.absent?.length) return [`刚才组内有一个过滤条件不同的消费者，它可能正在重启：${v.absent.join("，")}。${waits}`, "请等待：该组将在一分钟内继续消费。"];
+    if (v.absent) return [`该组的一个读取者使用了与消费者不同的过滤条件，不能跳过它们的消息。${waits}`, "请为该读取者使用单独的消费者组。"];
+    return [
+      `各消费者的订阅关系不一致，消息会等待需要它的消费者：${Object.entries(v.members).map(([client, text]) => `${client} 订阅了 ${text}`).join("；")}。${waits}`,
+      "请完成滚动发布。如果不是滚动发布，请让所有消费者使用相同的主题和过滤条件，或为每个服务使用单独的消费者组。",
+    ];
+  },
   dead_lock_holder: (v) => [
     `${v.client} 已不在该组中，但仍持有 ${queues(v)}的锁。`,
     `请等待：锁将在 ${duration(v.left_ms)}后过期。如果锁再次出现，说明该进程仍在续期，请结束它。`,

@@ -43,7 +43,7 @@ from trmq.grpc.messages import fill, translator
 from trmq.grpc.receipts import Receipt
 from trmq.grpc.receive_plan import ReceivePlan
 from trmq.grpc.receive_request import ReceiveRequest
-from trmq.grpc.schema import Code, MessageType
+from trmq.grpc.schema import Code
 from trmq.grpc.session import ClientSession
 from trmq.grpc.status import OK, Refused
 from trmq.grpc.ticker import on_grid
@@ -260,8 +260,8 @@ def plan_of(session: ClientSession, topic: Topic, request: ReceiveRequest, broke
 
 
 def _warn_of_disorder(topic: Topic, group: SubscriptionGroupConfig) -> None:
-    """Log once that a group reads a FIFO topic without being orderly."""
-    if topic.types == (MessageType.FIFO,) and not group.consume_message_orderly and (name := group.group_name) not in topic.unordered:
+    """Log once that an operator's settings let a group read a FIFO topic in any order."""
+    if topic.is_fifo and not group.consume_message_orderly and (name := group.group_name) not in topic.unordered:
         topic.unordered.add(name)
         log.warning(
             "consumer group %s gets the FIFO topic %s in any order: for order, run `trmq group create %s --orderly`", name, topic.name, name

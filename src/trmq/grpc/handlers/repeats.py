@@ -76,9 +76,10 @@ def _plan(run: Run, request: ReceiveRequest, now: float) -> ReceivePlan | None:
         return None
     plan = session.plans.get(key := (request.topic, broker, request.queue_id))
     subscription = session.subscriptions.get(request.topic)
-    if plan is None or plan.request is not request or plan.group is not known.config or plan.subscription is not subscription:
+    config = known.config_in(topic)
+    if plan is None or plan.request is not request or plan.group is not config or plan.subscription is not subscription:
         session.limits_attempts[broker] = known.limits_attempts
-        plan = plan_of(session, topic, request, broker, known.config)
+        plan = plan_of(session, topic, request, broker, config)
         if len(session.plans) < PLANS_MAX:
             session.plans[key] = plan
     return plan

@@ -89,6 +89,7 @@ def _subscribe(session: ClientSession, call: Call, user: User, subscription: pb.
     shared = session.shared
     group = subscription.group.name
     found = None
+    former = dict(session.subscriptions)
     for name in session.subscriptions.keys() - {entry.topic.name for entry in subscription.subscriptions}:
         del session.subscriptions[name]
     waiting = deque(subscription.subscriptions if check_group(group) is None else ())
@@ -99,13 +100,17 @@ def _subscribe(session: ClientSession, call: Call, user: User, subscription: pb.
             topic = yield from shared.topics.get(entry.topic.name)
             session.subscribe(group, topic.name, entry.expression.type, entry.expression.expression)
             broker = shared.topics.any_broker(topic)
-            found = found or (yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True))
+            # A client has one setting for all its topics, so a FIFO topic decides. The pops of the others stay unordered.
+            if found is None or (topic.is_fifo and not found.consume_message_orderly):
+                found = yield from session.group_config(InternalCaller(), topic.name, broker, group, fresh=True)
         except TrmqError as error:
             shared.meter.log_error("Telemetry", error, call)
             # A lower code is the client's mistake, such as a missing right. No retry mends it, and each receive will report it.
             if not found and code_of(error) >= Code.TOO_MANY_REQUESTS:
                 waiting.append(entry)  # the next topic's brokers may be up
                 yield from session.links.pause(entry.topic.name)
+    if session.subscriptions != former and not session.leaving:
+        yield from session.announce()
     return found or SubscriptionGroupConfig(group)
 
 

@@ -59,7 +59,8 @@ def different_subscriptions(group: str, topics: str) -> str:
     """The warning for `CONFLICTS`, in the logs of the broker and of the members."""
     return (
         f"members of consumer group {group} subscribe to different topics, or with different filters ({topics}): each queue is read by "
-        "only one of these consumers, so some messages are never consumed; give each service a group of its own"
+        "only one of these consumers, so some messages wait until they agree; unless this is a rollout, give each service a group of "
+        "its own"
     )
 
 

@@ -45,7 +45,7 @@ def offsets(answer: Command) -> list[int]:
 
 async def conflicts(client: Client) -> list[str]:
     table = fastjson.loads((await client.ask(RequestCode.GET_BROKER_RUNTIME_INFO)).body)["table"]
-    return [table[f"subscriptionConflict{what}"] for what in ("s", "Groups", "Refusals")]
+    return [table[f"subscriptionConflict{what}"] for what in ("s", "Groups")]
 
 
 async def test_the_expression_of_a_pull_or_of_the_heartbeat_selects(autojump_clock: MockClock) -> None:
@@ -200,35 +200,11 @@ async def test_different_subscriptions_are_logged_and_counted(autojump_clock: Mo
     async with running() as lab:
         one, same, other = [await lab.client(name) for name in ("one", "same", "other")]
         assert [(await announce(client, "a = 1")).code for client in (one, same)] == [0, 0]
-        assert await conflicts(one) == ["0", "", "0"]
+        assert await conflicts(one) == ["0", ""]
         assert [(await announce(other, "a = 2")).code for _ in range(2)] == [0, 0]
-        assert await conflicts(one) == ["1", "g", "0"]
+        assert await conflicts(one) == ["1", "g"]
         (line,) = [text for text in caplog.messages if "different filters" in text]
         assert all(part in line for part in ("group g ", "(T)", "'other'"))
-
-
-async def test_a_strict_broker_refuses_the_member_that_differs(autojump_clock: MockClock, caplog: pytest.LogCaptureFixture) -> None:
-    async with running(strict_subscriptions=True) as lab:
-        one, other = await lab.client("one"), await lab.client("other")
-        await one.heartbeat("g", {"T": "a || b"})
-        for topics in {"T": "a"}, {"U": "a || b"}, {"T": "a || b", "U": "*"}:
-            answer = await other.heartbeat("g", topics, producer="p")
-            assert (answer.code, "strictSubscriptions=true" in str(answer.remark)) == (ResponseCode.INVALID_PARAMETER, True)
-        await other.heartbeat("g", fingerprint=7, without=True)
-        clients = lab.broker.clients
-        assert (clients.consumers["g"].client_ids, list(clients.producers)) == (["one"], ["p"])
-        assert (await conflicts(one), caplog.text.count("client 'other' may not join consumer group g")) == (["1", "g", "3"], 1)
-        assert (await other.heartbeat("g", {"T": "b || a"})).code == 0
-
-
-async def test_under_a_strict_broker_all_members_can_change_and_one_can_reconnect(autojump_clock: MockClock) -> None:
-    async with running(strict_subscriptions=True) as lab:
-        one, other = await lab.client("one"), await lab.client("other")
-        for client in one, other:
-            await client.heartbeat("g", {"T": "*"})
-        assert [(await client.heartbeat("g", {"U": "*"})).code == 0 for client in (one, other, one)] == [False, True, True]
-        await one.heartbeat("h", {"T": "*"})
-        assert (await (await lab.client("one")).heartbeat("h", {"U": "*"})).code == 0
 
 
 async def test_a_pop_filters_without_the_switch_and_refuses_a_bad_expression(autojump_clock: MockClock) -> None:

@@ -1,4 +1,4 @@
-"""Consumers and readers with an SQL92 filter, and a member that a strict broker refuses."""
+"""Consumers and readers with an SQL92 filter."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 import trmq
-from simulated.client.lab import own, pair, running, take
+from simulated.client.lab import pair, running, take
 
 RARE = trmq.Sql("n > 1495 OR n = 3")
 
@@ -50,20 +50,3 @@ async def test_a_filter_that_cannot_be_served_is_refused_at_the_start(autojump_c
             with pytest.raises(trmq.ConfigError, match=complaint):
                 async with mq.reader("T", filter=wanted):
                     pass
-
-
-async def test_a_refused_member_says_why_and_joins_when_the_others_have_left(autojump_clock: MockClock) -> None:
-    async def old_version(task_status: trio.TaskStatus[None]) -> None:
-        async with lab.connect("old") as old, old.consumer("T", group="g", filter="a"):
-            task_status.started()
-            await trio.sleep(60)
-
-    async with pair(strict_subscriptions=True) as lab, lab.connect() as mq, trio.open_nursery() as nursery:
-        await mq.admin.create_topic("T", queues=2)
-        await nursery.start(old_version)
-        async with mq.consumer("T", group="g", filter="b") as consumer:
-            await trio.sleep(45)
-            health = await mq.health()
-            assert (own(consumer, "T"), "strictSubscriptions=true" in str(health.problems + health.warnings)) == ([], True)
-            await trio.sleep(45)
-            assert len(own(consumer, "T")) == 2

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from trmq.broker.services.clients.contest import Contest
+from trmq.broker.services.clients.interest import EVERYTHING, Interest
 from trmq.common.message_filter import Filter
 from trmq.log.consumequeue.queue_index import QueueIndex
 
@@ -30,6 +32,10 @@ class Terms(Struct, frozen=True, gc=False):
     from_first: bool = False
     orderly: bool = False
     attempt: str = ""
+    interest: Interest = EVERYTHING
+    """Exactly the messages that `filter` stands for."""
+    contest: Contest | None = None
+    """Set if other members of the group want other messages."""
 
 
 class Cursor(Struct, gc=False):

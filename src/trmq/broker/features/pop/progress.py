@@ -1,6 +1,7 @@
 """`Progress`: what one group has been given of one queue. No Trio: times are plain numbers.
 
 Each offset below `next` is finished or has a lease. A finished message was acknowledged, dead-lettered, or rejected by the filter.
+A pop *leaves* a message that only another member of the group wants: it is due at once, with a lease of no delivery.
 
     new ── lend ──▶ invisible ── expire ──▶ due ── lend ──▶ invisible ...
                         │           └─────▶ spent (no attempts left) ──▶ dead letter ──▶ finished
@@ -14,7 +15,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from itertools import islice, takewhile
 from typing import NamedTuple
 
@@ -24,6 +25,8 @@ from trmq.wire.pop import flag_of
 
 MOVED_BACK = 1 << 63
 """`Progress.committed` after somebody has moved the group back or reset it. It is above each offset, so the group begins anew."""
+READERS_MAX = 16
+"""The most filters for which `Progress.untried_by` remembers the due messages that they have rejected."""
 
 
 class Place(NamedTuple):
@@ -40,7 +43,7 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     until: float
     """The end of the invisible time, in seconds of the monotonic clock."""
     times: int
-    """The message's deliveries so far, including this one."""
+    """The message's deliveries so far, including this one. 0 for a message that was left for another member."""
     attempt: str | None = None
     """The `attemptId` of an orderly pop, "" if it has none. None for other pops."""
     free: bool = False
@@ -76,6 +79,7 @@ class Progress:
 
     __slots__ = (
         "_deadlines",
+        "_untried",
         "committed",
         "dropped",
         "due",
@@ -119,6 +123,7 @@ class Progress:
         """When its owner calls `expire` next."""
         self._deadlines: list[tuple[float, int]] = []
         """A heap of (`Lease.until`, offset). An entry is stale if its message is finished, or has a lease with another end."""
+        self._untried: dict[Hashable, OrderedDict[int, None]] | None = None
 
     @property
     def floor(self) -> int:
@@ -141,6 +146,25 @@ class Progress:
     def first_due(self, count: int, *, orderly: bool) -> list[int]:
         """Up to `count` offsets to deliver again. An orderly pop gets the lowest leased offsets, so it must check `locked` first."""
         return list(islice(self.leases if orderly else self.due, count))
+
+    def untried_by(self, reader: Hashable) -> OrderedDict[int, None]:
+        """The due offsets that this reader has not rejected yet, and some that are no longer due. The caller removes both kinds.
+
+        Without it, each pop would read all messages again that wait for other members.
+        """
+        if self._untried is None:
+            self._untried = {}
+        if reader not in self._untried:
+            if len(self._untried) >= READERS_MAX:
+                del self._untried[next(iter(self._untried))]
+            self._untried[reader] = self.due.copy()
+        return self._untried[reader]
+
+    def make_due(self, offset: int) -> None:
+        if offset not in self.due:
+            self.due[offset] = None
+            for untried in (self._untried or {}).values():
+                untried[offset] = None
 
     def of_attempt(self, attempt: str, count: int) -> list[int]:
         """The offsets that an orderly pop with this id got. They are the first leases."""
@@ -182,8 +206,12 @@ class Progress:
                 del leases[offset]
             if offset in due:
                 del due[offset]
+            if self._untried:
+                for untried in self._untried.values():
+                    untried.pop(offset, None)
         if not leases:
             self._deadlines.clear()
+            self._untried = None
 
     def expire(self, now: float, times_max: int, count_max: int, kept_until: Callable[[int, int], float]) -> list[int]:
         """End up to `count_max` invisible times. Returns the *spent* offsets: those that had `times_max` deliveries.
@@ -205,5 +233,5 @@ class Progress:
             elif lease.counted >= times_max and (lease.attempt is None or offset == self.floor):
                 spent.append(offset)
             else:
-                self.due[offset] = None
+                self.make_due(offset)
         return spent

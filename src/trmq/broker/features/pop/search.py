@@ -6,17 +6,22 @@ repeats the attempt that locked it (ref:features#3.4). A search reads a queue be
 
 `Search.run` has two fast paths for a consumer that keeps up. Its `Cursor`s show without a lookup that a queue has nothing new. And the
 kernel takes new messages from the newest writes of the log. `_read` is the general path, which serves all cases.
+
+If the members of a group use different filters, a pop leaves the messages that only others want (`clients.contest`). An orderly pop cannot
+pass them, so it ends before the first.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from operator import lt
 
 import msgspec
 
 from trmq.broker.features.retention.holding import reads_since_ms
+from trmq.broker.services.clients.contest import Contest, WantedBy, own_part, records_of
 from trmq.broker.services.write.put_hooks import RECONSUME_TIMES_MAX
 from trmq.common.record import HEADS, SYS_FLAG_AT
 from trmq.errors import CorruptRecord, DiskFull, RemoteProtocolError, Unreadable
@@ -26,7 +31,7 @@ from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
 from trmq.log.consumequeue.unpacking import DECODED_A_STEP
 from trmq.message import BORN_HOST_V6, STORE_HOST_V6
-from trmq.wire.pop import SPREAD_MAX
+from trmq.wire.pop import MESSAGES_MAX, SPREAD_MAX, asked_topic
 
 from .decisions import Cursor, Terms
 from .journal import InFlight, Span, record_at, span
@@ -37,6 +42,8 @@ LEASES_MAX = 1_000_000
 """The most leases of all groups together. At this limit, a pop gets only messages that are visible again."""
 MISSES_MAX = 8
 """The most reads in one step of which the filter accepts nothing. One read scans a limited number of messages."""
+REJECTED_A_MISS = 16
+"""So many due messages that are for other members count as one such read."""
 YOUNG_BYTES = 4 << 30
 """As for pulls: a group begins at 0 in a queue whose first message is less than this behind the log's end."""
 _FRONT = struct.Struct(">I16xq")
@@ -175,18 +182,24 @@ class Search:
         pops.states.finish_below(progress, queue.index.min_offset)  # the lease of a purged message would lock an orderly queue
         locked = terms.orderly and progress.locked
         found = Taken(progress, [], [])
-        if progress.leases and not self._full:
+        if progress.due and terms.contest is not None and not terms.orderly:
+            self._read_untried(found, terms.contest)
+        elif progress.leases and not self._full:
             again = self._repeated(progress) if locked else progress.first_due(terms.count - self.count, orderly=terms.orderly)
             for offset in again:
-                if locked or (not self._full and found.is_near(offset)):
-                    self._read_again(found, offset, counts=not locked)
+                if (locked or (not self._full and found.is_near(offset))) and not self._read_again(found, offset, counts=not locked):
+                    break
         due = len(progress.due) - len(found.offsets)
         if locked or len(progress.leases) >= terms.leases_max or pops.table.leased >= LEASES_MAX:
             return
         self.rest += due + end - progress.next
         # An orderly pop gets no new messages while earlier ones are left that must come again.
         if progress.next < end and not self._full and found.is_near(progress.next) and not (terms.orderly and due):
-            self._read_new(found, end)
+            # Messages that are left count against the limit of all groups, so they may take only half of it.
+            if terms.contest is None or terms.orderly or terms.invisible_ms is None or 2 * pops.table.leased >= LEASES_MAX:
+                self._read_new(found, end)
+            else:
+                self._sort_new(found, end, terms.contest)
 
     def _begin(self, place: Place, queue: Queue) -> Progress | None:
         """Choose where a group without an offset starts in this queue, and return its `Progress`. Only a pop commits that start.
@@ -211,21 +224,51 @@ class Search:
             return None
         return Progress(place, start) if self._terms.invisible_ms is None else pops.states.begin(place, queue, start)
 
-    def _read_again(self, found: Taken, offset: int, *, counts: bool) -> None:
-        """Take a message that has a lease, with its retry count raised. If the message has expired, finish it.
+    def _read_untried(self, found: Taken, contest: Contest) -> None:
+        """Take those of the due messages that are not for other members."""
+        progress = found.progress
+        untried = progress.untried_by((contest.own, contest.claims.interests))
+        most = MISSES_MAX * REJECTED_A_MISS
+        has_more = len(untried) > most
+        for offset in list(islice(untried, most)):
+            if self._full or not found.is_near(offset):
+                return
+            if self._misses >= MISSES_MAX:
+                has_more = True
+                break
+            if offset not in progress.due or not self._read_again(found, offset, counts=True):
+                untried.pop(offset, None)
+                self._misses += 1 / REJECTED_A_MISS
+        self.unfinished |= has_more
+        if not untried:
+            self._note_wait(progress, next(iter(progress.due), progress.next))
 
-        `counts` is False for the repetition of an orderly attempt, which is no further delivery.
+    def _note_wait(self, progress: Progress, offset: int) -> None:
+        group, topic, queue_id = progress.place
+        self._pops.broker.disputes.note_wait(group, asked_topic(topic, group), queue_id, offset)
+
+    def _read_again(self, found: Taken, offset: int, *, counts: bool) -> bool:
+        """Take a message that has a lease, with its retry count raised. Returns False if it must stay for another member.
+
+        A message is finished if it has expired, or if it was left for a member that is gone. `counts` is False for the repetition of an
+        orderly attempt, which is no further delivery.
         """
         progress = found.progress
-        if (record := record_at(self._store, progress.place.topic, progress.place.queue_id, offset)) is None:
+        terms = self._terms
+        record = record_at(self._store, progress.place.topic, progress.place.queue_id, offset)
+        if record is not None and counts and terms.contest is not None and terms.contest.judge(memoryview(record)) is WantedBy.ANOTHER:
+            self._note_wait(progress, next(iter(progress.due), offset))
+            return False
+        if record is None or not (progress.leases[offset].times or terms.interest.wants(memoryview(record))):
             self._pops.states.finish(progress, (offset,))
             self.unfinished = True
-            return
+            return True
         lease = progress.leases[offset]
         before = lease.counted if counts else lease.times - 1
         self.pop_ms = max(self.pop_ms, lease.pop_ms + 1)  # the former handle must become stale
         self._add(found, [offset], [with_reconsume_times(record, before)], len(record))
         found.before.append(before)
+        return True
 
     def _read_new(self, found: Taken, end: int) -> None:
         """Read from `progress.next` on, until a read gives messages, the queue ends at `end`, or the filter has used up the step."""
@@ -238,10 +281,15 @@ class Search:
             if self._misses >= MISSES_MAX:
                 self.unfinished = True
                 break
-            pull = self._store.pull(topic, queue_id, at, terms.count - self.count, terms.size - self.size, terms.filter)
+            wanted = terms.filter if terms.contest is None else terms.contest.filter
+            pull = self._store.pull(topic, queue_id, at, terms.count - self.count, terms.size - self.size, wanted)
+            self._misses += pull.effort * MISSES_MAX
+            if terms.contest is not None:
+                pull, waits = own_part(pull, at, terms.contest)
+                if waits:
+                    self._note_wait(progress, pull.next_offset)
             if pull.next_offset <= at:
                 break
-            self._misses += pull.effort * MISSES_MAX
             self.rest -= pull.next_offset - at
             start = at
             at = pull.next_offset
@@ -258,6 +306,49 @@ class Search:
                 progress.next = at
                 self._pops.states.moved(progress)
         found.end = at
+
+    def _sort_new(self, found: Taken, end: int, contest: Contest) -> None:
+        """Like `_read_new`, but leave the messages that only other members want.
+
+        Leases are made in the order of the offsets. So this pop leaves its own messages too, and takes them as it takes due ones.
+        """
+        progress = found.progress
+        terms = self._terms
+        _, topic, queue_id = progress.place
+        had = self.count
+        while progress.next < end and self.count == had and len(progress.leases) < terms.leases_max:
+            if self._misses >= MISSES_MAX:
+                self.unfinished = True
+                break
+            pull = self._store.pull(topic, queue_id, progress.next, MESSAGES_MAX, terms.size, contest.filter)
+            if pull.next_offset <= progress.next:
+                break
+            judged = [(offset, record, contest.judge(record)) for offset, record in records_of(pull, progress.next)]
+            self._misses += 1 + pull.effort * MISSES_MAX
+            self._leave(progress, [offset for offset, _, wanted_by in judged if wanted_by is not WantedBy.NOBODY], pull.next_offset)
+            untried = progress.untried_by((contest.own, contest.claims.interests))
+            for offset, record, wanted_by in judged:
+                if wanted_by is WantedBy.ANOTHER:
+                    untried.pop(offset, None)
+                    self._note_wait(progress, next(iter(progress.due)))
+                elif wanted_by is WantedBy.READER and not self._full and found.is_near(offset):
+                    self._add(found, [offset], [record], len(record))
+                    found.before.append(0)
+                    self.rest -= 1
+                elif wanted_by is WantedBy.READER:
+                    self.unfinished = True
+
+    def _leave(self, progress: Progress, offsets: list[int], end: int) -> None:
+        """Make these new messages due without a delivery, and finish the others below `end`. The end of their leases wakes held pops."""
+        pops = self._pops
+        pops.table.lend(progress, offsets, Lease(0, pops.batcher.now(), 0))
+        for offset in offsets:
+            progress.make_due(offset)
+        left = Span(progress.place, progress.stated, end, [InFlight(offsets, 0, 0, 0, None, False)] if offsets else [])
+        progress.stated = progress.next = end
+        pops.offsets.pulled.note(progress.name, progress.place.queue_id, end)
+        pops.states.moved(progress)
+        pops.writer.note([left])
 
     def _add(self, found: Taken, offsets: list[int], records: Sequence[Buffer], size: int) -> None:
         if not found.offsets:

@@ -66,10 +66,10 @@ class Readers:
 
     of_own: set[str] = attrs.Factory(set)
     """The ids of the clients that subscribe to the group's own retry topic. Some may have left."""
-    orderly: bool = False
-    """Whether the last pop was orderly."""
+    orderly: dict[str, bool] = attrs.Factory(dict)
+    """For each topic, whether its last pop was orderly. An automatic group is orderly only in FIFO topics."""
     pop_since: float | None = None
-    """The Trio time of the first pop of that kind after the last heartbeat of a client in `of_own`. None if none has come."""
+    """The Trio time of the first pop of a topic's present kind after the last heartbeat of a client in `of_own`. None if none has come."""
 
 
 class StrandedRetries:
@@ -103,13 +103,13 @@ class StrandedRetries:
             readers.of_own.intersection_update(online.client_ids)
         self._look_at(group)
 
-    def popped(self, group: str, *, orderly: bool) -> None:
+    def popped(self, group: str, topic: str, *, orderly: bool) -> None:
         """Note a pop of the group. The first one after a heartbeat with `reads_own`, or the first at all, has `run` look at the group."""
         readers = self._readers.get(group) or self._readers_of(group)
         if readers.pop_since is None:
             self._look_at(group)
-        if readers.pop_since is None or readers.orderly != orderly:
-            readers.orderly = orderly
+        if readers.pop_since is None or readers.orderly.get(topic) != orderly:
+            readers.orderly[topic] = orderly
             readers.pop_since = trio.current_time()
 
     def forget(self, group: str) -> None:
@@ -166,8 +166,8 @@ class StrandedRetries:
             yield retries.own_queues(group)
         pulls = reads_own and online.is_push
         # Neither a consumer that pulls nor an orderly pop reads the retry topics of pops.
-        if pulls or (readers.orderly and (only_pops or reads_own)):
-            for topic in list(online.subscriptions):
+        for topic in list(online.subscriptions) if pulls or readers.orderly else ():
+            if pulls or (readers.orderly.get(topic) and (only_pops or reads_own)):
                 # Apache's older name `%RETRY%GROUP_TOPIC` may be the own retry topic of another group. Leave that alone.
                 yield [place for place in retries.pop_queues(group, topic) if not retries.is_own_topic(place.topic)]
 
@@ -244,7 +244,7 @@ class StrandedRetries:
     def _pops_read(self, group: str, origin: str) -> bool:
         """Whether the group's pops at this broker read the retries of that topic."""
         is_here = origin in self._broker.topics and not origin.startswith(RETRY_PREFIX)
-        return is_here and not self._readers[group].orderly and not self._broker.clients.has_left(group, origin)
+        return is_here and not self._readers[group].orderly.get(origin) and not self._broker.clients.has_left(group, origin)
 
     def _bury(self, group: str, message: StoredMessage, origin: str, reason: str) -> None:
         """Append the message to the group's dead-letter topic, with its original topic and the reason if there is room for them."""

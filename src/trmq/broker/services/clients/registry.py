@@ -5,8 +5,8 @@ heartbeat. The registry does no I/O: connections are opaque keys, times are seco
 
 Clients are not trusted, so the registry's size is limited. At a limit, new registrations are refused.
 
-A group has one set of subscriptions, and the newest heartbeat sets it. If two members subscribe differently, the set changes back and
-forth, as in Apache RocketMQ (`Conflicts`).
+Each member reads with its own subscriptions (`Variants`). The group also has one set, which the newest heartbeat sets and which admin
+commands show. If two members subscribe differently, that set changes back and forth, as in Apache RocketMQ (`Conflicts`).
 
 Source: ref:client#2; `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from enum import Enum, auto
 from itertools import islice
 from typing import Generic, TypeVar
 
@@ -32,9 +33,9 @@ from trmq.wire.names import INNER_PRODUCER_GROUP, TOPIC_LENGTH_MAX
 from .conflicts import Conflicts
 from .pullers import Pullers
 from .subscription import Subscription, from_heartbeat
+from .variants import BROADCASTING, Variant, Variants
 
 EXPIRY_S = client_times.MEMBER_EXPIRY_S
-BROADCASTING = "BROADCASTING"
 NAMED_MAX = 5
 """The most topics that one log line names."""
 NANOSECONDS = 10**15
@@ -71,6 +72,17 @@ REQUEST_OVERHEAD_BYTES = 2048
 C = TypeVar("C")
 
 
+class Parting(Enum):
+    """How a member has given up its subscriptions."""
+
+    CHANGED = auto()
+    """It has announced others."""
+    CLOSED = auto()
+    """It has unregistered."""
+    LOST = auto()
+    """Its connection has ended."""
+
+
 @attrs.define
 class ClientMembership(Generic[C]):
     """One client in one group. `heard` is the time of its last heartbeat. `since_ms` is when it subscribed, by the client's clock."""
@@ -83,6 +95,8 @@ class ClientMembership(Generic[C]):
     since_ms: int = 0
     wishes: Wishes = NO_WISHES
     """This member's own subscriptions, in a short form for the operator."""
+    variant: Variant | None = None
+    """The same in full. None until a heartbeat has named them."""
     holder: int = 0
     """The number by which leases name this member, if it is a gRPC push consumer. Otherwise 0."""
     broadcasts: bool = False
@@ -101,6 +115,9 @@ class ConsumerGroup(Generic[C]):
     consume_from_where: str
     members: dict[C, ClientMembership[C]] = attrs.Factory(dict)
     subscriptions: dict[str, Subscription] = attrs.Factory(dict)
+    variants: Variants = attrs.Factory(Variants)
+    differs: bool = False
+    """There is more than one variant."""
     weight: int = 0
     fingerprint: int = 0
     """The fingerprint of the last full heartbeat that had one, or 0. Later heartbeats may send it instead of the subscriptions."""
@@ -120,6 +137,14 @@ class ConsumerGroup(Generic[C]):
         """The members' client ids, each once. A client may have several connections."""
         return list(dict.fromkeys(member.client_id for member in self.members.values()))
 
+    def readers_of(self, topic: str, asking: str) -> list[str]:
+        """The client ids, without those of members that are known not to subscribe to the topic. The client `asking` does subscribe."""
+        if not self.differs:
+            return self.client_ids
+        members = self.members.values()
+        readers = (one for one in members if one.variant is None or topic in one.variant.subscriptions or one.client_id == asking)
+        return list(dict.fromkeys(one.client_id for one in readers))
+
     @property
     def listed(self) -> bytes:
         """The member ids as a body. Every member asks for it after each change, so it is kept until the next one."""
@@ -135,6 +160,7 @@ class ConsumerGroup(Generic[C]):
         if before is not None:  # later heartbeats may omit the subscriptions
             member.since_ms = before.since_ms
             member.wishes = before.wishes
+            member.variant = before.variant
             member.holder = before.holder
             member.first_heard = before.first_heard
             self._broadcasters -= before.broadcasts
@@ -142,14 +168,10 @@ class ConsumerGroup(Generic[C]):
         self.members[member.conn] = member
         return before is None
 
-    def remove(self, conn: C) -> bool:
-        """Remove the member with this connection. True if there was one."""
+    def remove(self, conn: C) -> None:
+        """Remove the member with this connection."""
         self._listed = None
-        if conn in self.members:
-            # This member may have been the one that differed. If not, the next heartbeats show the conflict again.
-            self.conflicts = ""
-            self._broadcasters -= self.members[conn].broadcasts
-        return self.members.pop(conn, None) is not None
+        self._broadcasters -= self.members.pop(conn).broadcasts
 
     @property
     def is_push(self) -> bool:
@@ -185,13 +207,39 @@ class ConsumerGroup(Generic[C]):
         return changed
 
     def note_wishes(self, member: ClientMembership[C], wishes: Wishes) -> None:
-        """Record a member's own subscriptions. If all members agree after this change, the conflict is over."""
+        """Record a member's own subscriptions. Members with equal ones share the object."""
         if wishes != self._wishes:
             self._wishes = wishes
-        has_changed = member.wishes.digest != wishes.digest
         member.wishes = self._wishes
-        if has_changed and self.conflicts and all(one.wishes.digest == wishes.digest for one in self.members.values()):
-            self.conflicts = ""  # running members change their subscriptions one after the other, and this was the last
+
+    def settle(self) -> None:
+        """If all members have the same subscriptions now, end the conflict, and make those subscriptions the group's.
+
+        The group's may be those of a member that has left. After a rollback they have the highest version, so no heartbeat replaces them.
+        """
+        self.differs = len(self.variants) > 1
+        if len(self.variants) != 1:
+            return
+        self.conflicts = ""
+        (variant,) = self.variants
+        former = self.subscriptions
+        self.subscriptions = {}
+        for topic, own in variant.subscriptions.items():
+            old = former.get(topic)
+            if old is not None and old.interest == own.interest:
+                self.subscriptions[topic] = old
+            else:
+                self.subscriptions[topic] = attrs.evolve(own, version=variant.version)
+
+    def subscription_of(self, conn: C, topic: str) -> Subscription | None:
+        """The subscription of the member with this connection. None if it has none for the topic, or is no member."""
+        variant = self.variant_of(conn)
+        own = None if variant is None else variant.subscriptions.get(topic)
+        return None if variant is None or own is None else attrs.evolve(own, version=variant.version)
+
+    def variant_of(self, conn: C) -> Variant | None:
+        member = self.members.get(conn)
+        return None if member is None else member.variant
 
     def kept_of(self, data: ConsumerData) -> ConsumerData:
         """`data` with the subscriptions that the group will have after `subscribe`. Only a newer version replaces a subscription."""
@@ -200,15 +248,6 @@ class ConsumerGroup(Generic[C]):
             old = self.subscriptions.get(one.topic)
             kept[one.topic] = one if old is None or one.sub_version > old.version else old.data
         return msgspec.structs.replace(data, subscription_data_set=list(kept.values()))
-
-    def disagreement(self, data: ConsumerData, client_id: str) -> str:
-        """The topics on which a heartbeat differs from the other clients of the group, as a text. "" if there are none.
-
-        A client does not disagree with itself: it may still be a member through an old connection.
-        """
-        if len(data.subscription_data_set) > GROUP_TOPICS_MAX or all(member.client_id == client_id for member in self.members.values()):
-            return ""
-        return self._differences({one.topic: from_heartbeat(one) for one in data.subscription_data_set})
 
     def _differences(self, wanted: Mapping[str, Subscription]) -> str:
         """Name the first topics that only `wanted` or only the group has, or that they filter differently. "" if there are none."""
@@ -256,7 +295,7 @@ class Clients(Generic[C]):
     """Every producer and consumer connection of a broker.
 
     Invariants: no group is empty. `_groups` and `_heard` have exactly the connections that are in a group. `member_count` is the sum of the
-    numbers in `_groups`, and `weight` is the sum of the consumer groups' weights.
+    numbers in `_groups`, and `weight` is the sum of the consumer groups' weights, with those of their further variants.
     """
 
     def __init__(self, expiry_s: float = EXPIRY_S) -> None:
@@ -265,6 +304,8 @@ class Clients(Generic[C]):
         self.consumers: dict[str, ConsumerGroup[C]] = {}
         self.on_producer: Callable[[], None] = lambda: None
         """Called when a client has announced a producer group."""
+        self.on_variant: Callable[[str, Variant, Parting | None], None] = lambda group, variant, parting: None
+        """Called when a variant of a group has got its first member, or has lost its last one by that parting."""
         self.conflicts = Conflicts()
         self.pullers: Pullers[C] = Pullers()
         self.changes = 0
@@ -346,18 +387,27 @@ class Clients(Generic[C]):
             self._groups[member.conn] = groups
         self._heard[member.conn] = member.heard
 
-    def register_consumer(self, data: ConsumerData, member: ClientMembership[C], *, without_subscriptions: bool = False) -> bool:
+    def register_consumer(
+        self, data: ConsumerData, member: ClientMembership[C], *, without_subscriptions: bool = False, fingerprint: int = 0
+    ) -> bool:
         """Add or refresh `member` in the group of `data`. True if the group's members or topics have changed.
 
-        With `without_subscriptions`, the heartbeat has left them out, and the group keeps its own. Raises `RemoteProtocolError` if there is
-        no room.
+        With `without_subscriptions`, the heartbeat has left them out. The group keeps its own, and a new member gets those that have this
+        `fingerprint`. Raises `RemoteProtocolError` if there is no room.
         """
         if len(data.subscription_data_set) > GROUP_TOPICS_MAX:  # check this first, because `weight` is slow
             raise RemoteProtocolError(NO_ROOM, ResponseCode.SYSTEM_BUSY)
         group = self.consumers.get(data.group_name)
         before = 0 if group is None else group.weight
         after = before if without_subscriptions else weight(data if group is None else group.kept_of(data))
-        if max(after, weight(data)) > GROUP_WEIGHT_MAX or self.weight - before + after > WEIGHT_MAX:
+        own_weight = weight(data)
+        if max(after, own_weight) > GROUP_WEIGHT_MAX:
+            raise RemoteProtocolError(NO_ROOM, ResponseCode.SYSTEM_BUSY)
+        subscriptions = [from_heartbeat(one) for one in data.subscription_data_set]
+        announced = None if without_subscriptions else Variant.of(data, subscriptions, member.language, own_weight)
+        has_others = group is not None and any(conn != member.conn for conn in group.members)
+        is_further = group is not None and has_others and announced is not None and announced not in group.variants
+        if self.weight - before + after + (own_weight if is_further else 0) > WEIGHT_MAX:
             raise RemoteProtocolError(NO_ROOM, ResponseCode.SYSTEM_BUSY)
         self._join(member, ("c", data.group_name))
         if group is None:
@@ -374,13 +424,38 @@ class Clients(Generic[C]):
         changed = group.add(member)
         self.weight += after - before
         group.weight = after
-        if not without_subscriptions:
+        if announced is not None:
             group.note_wishes(member, wishes_of(data.subscription_data_set))
             former = dict(group.subscriptions)
-            changed |= group.subscribe((from_heartbeat(one) for one in data.subscription_data_set), member.conn)
+            changed |= group.subscribe(subscriptions, member.conn)
             if group.subscriptions != former:
                 self.changes += 1
+        elif member.variant is None:
+            announced = next((one for one in group.variants if one.fingerprint == fingerprint != 0), None)
+        if announced is not None:
+            self._set_variant(group, member, announced, Parting.CHANGED)
+        if member.variant is not None and fingerprint and not without_subscriptions:
+            member.variant.fingerprint = fingerprint
         return changed
+
+    def _set_variant(self, group: ConsumerGroup[C], member: ClientMembership[C], announced: Variant | None, parting: Parting) -> None:
+        """Give a member these subscriptions, or none. `parting` says how it gives its former ones up."""
+        variants = group.variants
+        former = member.variant
+        extra_weight = variants.extra_weight
+        member.variant = None if announced is None else variants.join(announced)
+        if former is not None:
+            variants.leave(former)
+        self.weight += variants.extra_weight - extra_weight
+        if member.variant is not None and member.variant is not former and member.variant.members == 1:
+            self._variants_changed(group, member.variant, None)
+        if former is not None and not former.members:
+            self._variants_changed(group, former, parting)
+
+    def _variants_changed(self, group: ConsumerGroup[C], variant: Variant, parting: Parting | None) -> None:
+        self.changes += 1
+        group.settle()
+        self.on_variant(group.name, variant, parting)
 
     def unregister_producer(self, group: str, conn: C) -> None:
         members = self.producers.get(group)
@@ -388,12 +463,14 @@ class Clients(Generic[C]):
             del self.producers[group]
         self._forget(conn, ("p", group))
 
-    def unregister_consumer(self, group: str, conn: C) -> bool:
+    def unregister_consumer(self, group: str, conn: C, parting: Parting = Parting.CLOSED) -> bool:
         """Remove a member; True if it was one, so that the others have to rebalance."""
         self._forget(conn, ("c", group))
         known = self.consumers.get(group)
-        if known is None or not known.remove(conn):
+        if known is None or conn not in known.members:
             return False
+        self._set_variant(known, known.members[conn], None, parting)
+        known.remove(conn)
         if not known.members:
             self.weight -= known.weight
             del self.consumers[group]
@@ -406,7 +483,7 @@ class Clients(Generic[C]):
         for kind, group in list(islice(self._groups.get(conn, ()), count_max)):
             if kind == "p":
                 self.unregister_producer(group, conn)
-            elif self.unregister_consumer(group, conn):
+            elif self.unregister_consumer(group, conn, Parting.LOST):
                 left.append(group)
         return left
 
@@ -434,9 +511,9 @@ class Clients(Generic[C]):
         return [] if known is None else [member for member in known.members.values() if member.client_id == client_id]
 
     def has_left(self, group: str, topic: str) -> bool:
-        """Whether the group's members agree on subscriptions without this topic. The group's offsets in that topic then never advance."""
+        """Whether the group runs, and none of its members subscribes to this topic. Its offsets in that topic then never advance."""
         known = self.consumers.get(group)
-        return known is not None and bool(known.subscriptions) and not known.conflicts and topic not in known.subscriptions
+        return known is not None and bool(known.subscriptions) and not known.variants.has_topic(topic)
 
     def groups_of_topic(self, topic: str) -> list[str]:
         """The consumer groups with a subscription to `topic`, sorted."""

@@ -17,6 +17,8 @@ from trmq.wire.bodies.client import SubscriptionData
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps
 
+from .contest import Contest, RetryContest
+from .interest import Interest
 from .sql_filter import sql_filter
 
 EXPRESSION_CHARS_MAX = 16_384
@@ -43,6 +45,9 @@ class Subscription:
     tags: Filter | None
     """The filter of a TAG expression. None if it selects all messages, and for other kinds."""
     data: SubscriptionData
+    interest: Interest
+    contest: Contest | RetryContest | None = None
+    """For one pull: how it must read, if other members of its group want other messages."""
 
     @property
     def filter(self) -> Filter | None:
@@ -80,7 +85,7 @@ def from_heartbeat(data: SubscriptionData) -> Subscription:
     if kind == TAG and data.sub_string not in ("", ALL_TAGS):
         codes = data.code_set or [tags_code(tag) for tag in data.tags_set]
         wanted = Filter(frozenset(codes)) if codes else None
-    return Subscription(data.topic, data.sub_version, kind, wanted, data)
+    return Subscription(data.topic, data.sub_version, kind, wanted, data, Interest.of(data))
 
 
 def parse(topic: str, expression: str | None, kind: str | None, version: int = 0) -> Subscription:

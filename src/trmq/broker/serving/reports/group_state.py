@@ -147,6 +147,7 @@ class StateReader:
         state.deliveries = _in_last_minute(broker, GROUP_GET_NUMS, key)
         state.failures = _in_last_minute(broker, SNDBCK_PUT_NUMS, key) + _in_last_minute(broker, POPPED_AGAIN_NUMS, key)
         state.refusal = _refusal(broker, group, topic)
+        state.absent_filters = broker.disputes.absent(group, topic)
         return state
 
     def _queue(self, group: str, queue: Queue, its: Owed, track: Track, *, may_read: bool) -> Work[QueueState]:
@@ -157,6 +158,11 @@ class StateReader:
         state = QueueState(queue_id, its.end, its.oldest, its.in_flight, its.ready, owner=_puller(broker, group, topic, queue_id))
         lock = self._round.locks.lease(group, MessageQueue(topic, broker.config.broker_name, queue_id), broker.clock_ms())
         state.lock_holder, state.lock_left_ms = lock or ("", 0)
+        wait = broker.disputes.wait_of(group, topic, queue_id)
+        if its.popped is not None:
+            state.waits_for_member = wait is not None and not its.popped.is_finished(wait.offset)
+        else:
+            state.waits_for_member = wait is not None and its.unfetched <= wait.offset
         if its.popped is not None:
             _add_oldest_lease(state, its.popped, broker.clients.consumers.get(group), broker.now_ms())
         elif state.owner:

@@ -36,7 +36,7 @@ from trmq.remoting import Connection
 from trmq.wire.codes import JSON, VERSION, RequestCode
 from trmq.wire.command import Command
 from trmq.wire.frame import FrameRun
-from trmq.wire.headers.pull import PULL_COMMIT_OFFSET, PULL_SUSPEND, PullMessage
+from trmq.wire.headers.pull import PULL_COMMIT_OFFSET, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 
 if TYPE_CHECKING:
     from trmq._kernel import Decision, Delivered, HeldPulls, Moment
@@ -220,6 +220,10 @@ def _decision(round_: Round, command: Command, facts: Facts) -> Decision | Unusu
     if (queue := opened.store.opened_queue((topic, header.queue_id))) is None or not queue.index.max_offset:
         return None
     subscription = pull.check(opened, header)
+    # A shape names no member. So the handler must find the puller's own filter, and what the other members want.
+    needs_member = not header.sys_flag & PULL_SUBSCRIPTION and broker.disputes.concerns(group)
+    if needs_member or broker.disputes.contest(group, topic, subscription.interest) is not None:
+        return Unusual(facts)
     codes = None if subscription.tags is None else subscription.tags.codes
     if subscription.kind != TAG or len(codes or ()) > TAGS_MAX:
         return Unusual(facts)

@@ -36,7 +36,7 @@ from trmq.wire.headers.admin import (
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
-from trmq.wire.pop import LIMITS_ATTEMPTS
+from trmq.wire.pop import LIMITS_ATTEMPTS, UNCONFIGURED
 from trmq.wire.retry_policy import check_policy
 
 from .topic import QUEUES_MAX, names_to_delete, page
@@ -54,14 +54,16 @@ def update_group(round_: Round, conn: Connection, command: Command) -> HandlerSt
     broker = round_.broker
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupConfig)
-    broker.groups.update(_checked(broker, conn, command, asked))
+    sets_limit = any(name.lstrip("+-") in (CONSUME_RATE, PAUSED_UNTIL) for name in asked.attributes)
+    # A pause or a limit declares no automatic group, which would end its order in FIFO topics.
+    stays_automatic = sets_limit and broker.groups.is_unconfigured(asked.group_name)
+    broker.groups.update(_checked(broker, conn, command, asked), declared=not stays_automatic)
 
     async def when_safe() -> bytes:
         """Answer when the change is durable. An operator who has paused a group relies on it, also if the master fails a moment later."""
         copies = await round_.changes.confirmed(GROUPS_PATH, broker.config.slave_timeout / 1000)
         return encode_response(command, ResponseCode.SUCCESS, remark=copies.warning)
 
-    sets_limit = any(name.lstrip("+-") in (CONSUME_RATE, PAUSED_UNTIL) for name in asked.attributes)
     return Job(when_safe) if sets_limit else encode_response(command, ResponseCode.SUCCESS)
 
 
@@ -241,7 +243,8 @@ def group_config(round_: Round, conn: Connection, command: Command) -> Answer:
     config = round_.broker.groups.find(group)
     if config is None:
         raise RemoteProtocolError(f"No group in this broker. group: {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-    return encode_response(command, ResponseCode.SUCCESS, {LIMITS_ATTEMPTS: "true"}, body=encode_body(config))
+    fields = {LIMITS_ATTEMPTS: "true"} | ({UNCONFIGURED: "true"} if round_.broker.groups.is_unconfigured(group) else {})
+    return encode_response(command, ResponseCode.SUCCESS, fields, body=encode_body(config))
 
 
 def group_forbidden(round_: Round, conn: Connection, command: Command) -> Answer:

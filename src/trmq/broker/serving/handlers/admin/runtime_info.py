@@ -49,7 +49,7 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     table = _about_broker(broker) | _about_store(opened) | _about_traffic(opened) | _absent_parts()
     table |= round_.replication.report() | _about_loop() | broker.clients.conflicts.report()
     table |= broker.guard.report() | opened.log_start.report() | opened.retention.report() | capacity.report(round_)
-    table |= opened.fitness.report()
+    table |= opened.fitness.report() | broker.disputes.report(broker.offsets.query)
     table[DAMAGE_FIELD] = msgspec.json.encode(damage_state(broker.damage, opened.mending.value)).decode()
     # A broker that has never had a slave or a master may run on an empty store, in the place of a lost one.
     table[TABLES_BELOW] = round_.role.tables_below() if opened.group_file.known.slaves else ""

@@ -13,7 +13,7 @@ from functools import partial
 
 from trmq.broker.features.pop.modes import PATH as MODES_PATH
 from trmq.broker.features.pop.modes import POP, PULL, ModesFile, ModeTable
-from trmq.broker.services.clients.registry import BROADCASTING
+from trmq.broker.services.clients.variants import BROADCASTING
 from trmq.broker.services.cluster.routes import Queues
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.state.round import Round
@@ -79,7 +79,7 @@ def share(
     elif group is None or strategy is None or not queues.count:
         return None
     else:
-        members = sorted(group.client_ids)
+        members = sorted(group.readers_of(asked.topic, asked.client_id))
         if mode.mode == POP:
             return _popped(queues, members, asked.client_id, strategy, mode.pop_share_queue_num)
     _check_share(queues.count, len(members))

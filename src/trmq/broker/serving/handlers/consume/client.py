@@ -127,16 +127,10 @@ def _register_consumer(round_: Round, conn: Connection, command: Command, data: 
     member = _member(conn, command, data.client_id)
     member.user_mark = user_mark(broker.guard, command)
     without = bool(fingerprint and data.without_sub)
-    if broker.config.strict_subscriptions and known is not None:
-        # A new member may join only after its subscriptions have been compared with the group's, so ask for them.
-        if without and conn not in known.members:
-            return True
-        if not without and (topics := known.disagreement(consumer, data.client_id)):
-            _leave_group(broker, conn, group)  # a member that has changed must leave, or the others could never change too
-            raise RemoteProtocolError(broker.clients.conflicts.refuse(group, topics, data.client_id), ResponseCode.INVALID_PARAMETER)
     if known is None or conn not in known.members:  # the next pull of each queue shall be noted under the client's id (`mark_served`)
         conn.states[ConnectionHistory].renumber()
-    _join_group(broker, consumer, member, without=without, notify=config.notify_consumer_ids_changed_enable)
+    _join_group(broker, consumer, member, fingerprint, without=without, notify=config.notify_consumer_ids_changed_enable)
+    broker.disputes.heard(group)
     _note_start_times(round_, consumer, command.language)
     # Whether this member reads the group's retry topic itself, as remoting clients do. Only they leave their subscriptions out.
     reads_own = without or retry_topic(group) in broker.clients.consumers[group].subscriptions
@@ -144,13 +138,13 @@ def _register_consumer(round_: Round, conn: Connection, command: Command, data: 
     if not fingerprint:
         return False
     if without:
-        return before != fingerprint
+        return before != fingerprint or member.variant is None
     broker.clients.consumers[group].fingerprint = fingerprint
     return before not in (0, fingerprint)
 
 
 def _join_group(
-    broker: BrokerProcess, consumer: ConsumerData, member: ClientMembership[Connection], *, without: bool, notify: bool
+    broker: BrokerProcess, consumer: ConsumerData, member: ClientMembership[Connection], fingerprint: int, *, without: bool, notify: bool
 ) -> None:
     """Add or refresh the member, and report it if the group's subscriptions begin to conflict.
 
@@ -159,7 +153,7 @@ def _join_group(
     group = consumer.group_name
     known = broker.clients.consumers.get(group)
     conflicts = known is not None and known.conflicts
-    if broker.clients.register_consumer(consumer, member, without_subscriptions=without) and notify:
+    if broker.clients.register_consumer(consumer, member, without_subscriptions=without, fingerprint=fingerprint) and notify:
         broker.notices.changed(group)
     if not conflicts and (topics := broker.clients.consumers[group].conflicts):
         broker.clients.conflicts.found(group, topics, member.client_id)

@@ -303,7 +303,7 @@ def pop_lite(round_: Round, conn: Connection, command: Command) -> Answer:
     poll = LitePoll(round_, lean(command), header)
     search, waits_for = poll.search(conn)
     wait_ms = min(header.poll_time, broker.config.hold_ms_max)
-    round_.opened.pops.stranded.popped(header.consumer_group, orderly=True)
+    round_.opened.pops.stranded.popped(header.consumer_group, header.topic, orderly=True)
     # The step ended before the search did, and this pop cannot be held. An empty answer could be false, so let the connection repeat the
     # request after a checkpoint.
     if search.unfinished and not search.records and wait_ms <= 0:

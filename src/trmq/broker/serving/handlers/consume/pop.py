@@ -285,18 +285,20 @@ class Poll:
         if is_compacted(broker.topics.get(header.topic)):
             raise invalid(f"topic {header.topic} has cleanup.policy=COMPACTION and cannot be popped: use a consumer that pulls")
         # As in Apache, enablePropertyFilter does not apply to a pop.
-        wanted = parse(header.topic, header.exp, header.exp_type).filter if header.exp else None
+        subscription = parse(header.topic, header.exp, header.exp_type if header.exp else None)
         size = broker.config.max_transfer_bytes_on_message_in_memory
         orderly = bool(header.order)
         from_first = header.init_mode == FROM_FIRST
         return Terms(
             count=header.max_msg_nums,
             size=size,
-            filter=wanted,
+            filter=subscription.filter,
             leases_max=leases_max(broker.config),
             invisible_ms=self.invisible_ms,
             from_first=from_first,
             orderly=orderly,
+            interest=subscription.interest,
+            contest=broker.disputes.contest(header.consumer_group, header.topic, subscription.interest),
         )
 
     def decision(self) -> Decision:
@@ -397,7 +399,7 @@ class Poll:
             # This is the group's first pop of the topic, or the clock was set back. Record since when the group consumes the topic.
             if search.pop_ms < broker.offsets.began.get(decision.name, math.inf):
                 broker.offsets.begin(header.consumer_group, header.topic)
-            opened.pops.stranded.popped(header.consumer_group, orderly=terms.orderly)
+            opened.pops.stranded.popped(header.consumer_group, header.topic, orderly=terms.orderly)
             if terms.attempt:
                 attempt = header.consumer_group, self.key, terms.attempt
                 if (former := opened.pops.attempts.get(attempt)) is not None and former is not self:
@@ -495,7 +497,7 @@ class Poll:
         if pops.dry_at != broker.holds.holds.marks:
             pops.dry = set()
             pops.dry_at = broker.holds.holds.marks
-        alike = header.consumer_group, hold.key, header.order
+        alike = header.consumer_group, hold.key, header.order, header.exp_type, header.exp
         if alike in pops.dry and not final and header.poll_time > 0:
             return None
         decision = self.decision()
@@ -524,7 +526,7 @@ class Poll:
         # A request without a polling time was held only for its turn at the throttle.
         if search.count or final or header.poll_time <= 0:
             return self.answer(search)
-        # A pop has passed the messages that its filter rejects, so other pops of the group would find nothing either. A notification passes
+        # A pop has passed the messages that its filter rejects, so equal pops of the group would find nothing either. A notification passes
         # none, so its result says nothing about other requests.
         if terms.invisible_ms is not None:
             pops.dry.add(alike)

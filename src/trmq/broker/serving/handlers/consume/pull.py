@@ -6,7 +6,8 @@ adopts it. The answer's remark is the store's status.
 
 A pull that finds nothing and may wait is held (`holds`): it is run again when a message arrives in its queue, answered
 at its deadline, and ends with its connection. While held, messages its filter rejects only move its offset on.
-A pull of a limited or paused group is also held when it finds messages, until its turn comes (`throttles`).
+A pull of a limited or paused group is also held when it finds messages, until its turn comes (`throttles`). And a pull is held
+before a message that only another member of its group wants (`contest`).
 
 A queue offset is valid only in the log that assigned it. After a failover or a topic's deletion, other messages get the same offsets. Such
 a topic is *in doubt*, and `offset_check` judges a pull's offset first. trmq's consumers prove theirs with a *trail* (`last_read`), a sample
@@ -22,12 +23,15 @@ from __future__ import annotations
 
 from functools import partial
 
+import attrs
 import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
+from trmq.broker.services.clients.contest import own_part
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.services.clients.holds import Hold
+from trmq.broker.services.clients.registry import ConsumerGroup
 from trmq.broker.services.clients.sql_filter import switched_off
 from trmq.broker.services.clients.subscription import Subscription, parse
 from trmq.broker.services.clients.throttles import Throttle
@@ -55,6 +59,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, pull_answer
 from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
+from trmq.wire.names import retry_topic
 
 from .offset import finished_by
 from .static_pull import PartPull, check_end, pull_older
@@ -111,7 +116,7 @@ def try_pull(round_: Round, conn: Connection, command: Command, has_turn: bool =
     if not has_turn and (len(header.subscription or "") > CHARS_A_HOLD or _announced_long_sql(broker, header)):
         return _pull_with_long_filter(round_, conn, command)
     if header.topic in broker.topics.mappings:
-        found = _logical(round_, command, header)
+        found = _logical(round_, conn, command, header)
         if isinstance(found, Job):
             return found
         header = found
@@ -129,7 +134,7 @@ def try_pull(round_: Round, conn: Connection, command: Command, has_turn: bool =
 pull_message = waits_for_the_disk(try_pull)
 
 
-def _logical(round_: Round, command: Command, header: PullMessage) -> PullMessage | Job:
+def _logical(round_: Round, conn: Connection, command: Command, header: PullMessage) -> PullMessage | Job:
     """Map a pull from a static topic, whose logical queue is a chain of physical queues (*parts*).
 
     Returns the header for the physical queue if the pull reads the last part, or names a physical queue itself. Otherwise returns the
@@ -146,7 +151,7 @@ def _logical(round_: Round, command: Command, header: PullMessage) -> PullMessag
     place = place_of(parts, header.queue_offset)
     if parts[place] is last:
         return PartPull.of(header, last)
-    subscription = check(opened, replace(header, queue_id=last.queue_id))
+    subscription = check(opened, replace(header, queue_id=last.queue_id), conn)
     return Job(partial(pull_older, round_, command, header, subscription, parts[place:]))
 
 
@@ -169,7 +174,7 @@ def _pull(round_: Round, conn: Connection, command: Command, header: PullMessage
     """Serve a pull of a physical queue: check it, announce a reset, judge its offset, read, commit, and then answer or hold it."""
     broker = round_.broker
     opened = round_.opened
-    subscription = check(opened, header, conn.language)
+    subscription = check(opened, header, conn)
     note_puller(broker, conn, header)
     offset = header.queue_offset
     if broker.offsets.resets and (reset := _told_of_reset(opened, command, header, offset)) is not None:
@@ -287,10 +292,11 @@ def _commit(opened: OpenStore, conn: Connection, command: Command, header: PullM
     broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, checked_commit(opened, conn, header))
 
 
-def check(opened: OpenStore, header: PullMessage, language: str = "") -> Subscription:
+def check(opened: OpenStore, header: PullMessage, conn: Connection | None = None) -> Subscription:
     """Check that the pull may be served, and return its subscription. Raises the refusal of the first rule that fails.
 
-    Apache checks the group's permissions only if the pull has no filter of its own.
+    Apache checks the group's permissions only if the pull has no filter of its own. Without `conn`, the result is right only for a
+    group that agrees.
     """
     broker = opened.broker
     topic = header.topic
@@ -323,28 +329,59 @@ def check(opened: OpenStore, header: PullMessage, language: str = "") -> Subscri
         raise RemoteProtocolError(f"the consumer group[{group}] can not consume by broadcast way", ResponseCode.NO_PERMISSION)
     if broker.groups.forbidden and broker.groups.forbids_reading(group, topic):
         raise RemoteProtocolError(f"the consumer group[{group}] is forbidden for topic[{topic}]", ResponseCode.NO_PERMISSION)
-    if header.sys_flag & PULL_SUBSCRIPTION:
-        subscription = parse(topic, header.subscription, header.expression_type, header.sub_version)
-    elif known is None and _filters_by_itself(header, language) and group_config.consume_broadcast_enable:
-        # Its master has changed, or its proxy has restarted, and Java 4 sends its next heartbeat only after up to 30 s.
-        subscription = parse(topic, ALL_TAGS, TAG)
-    else:
-        if known is None:
-            raise RemoteProtocolError("the consumer's group info not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
-        found = known.subscriptions.get(topic)
-        if found is None:
-            raise RemoteProtocolError("the consumer's subscription not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
-        if found.version >= header.sub_version:
-            subscription = found
-        elif _filters_by_itself(header, language):
-            # Java renews the version at a rebalance, and skips the heartbeat that tells so if another is under way. The next comes after
-            # 30 s. The tags may have changed too, so the known ones could skip messages.
-            subscription = parse(topic, ALL_TAGS, TAG)
-        else:
-            raise RemoteProtocolError("the consumer's subscription not latest", ResponseCode.SUBSCRIPTION_NOT_LATEST)
+    subscription = _subscription(known, header, conn, may_broadcast=group_config.consume_broadcast_enable)
     if subscription.kind != TAG and not broker.config.enable_property_filter:
         raise switched_off(subscription.kind)
-    return subscription
+    if conn is None or header.own_place:
+        return subscription
+    # The usual pull comes from a member of a group that agrees.
+    if not broker.disputes.concerns(group) and (known is None or subscription.interest in known.variants.claims(topic)):
+        return subscription
+    return _in_contest(broker, conn, header, subscription)
+
+
+def _subscription(
+    known: ConsumerGroup[Connection] | None, header: PullMessage, conn: Connection | None, *, may_broadcast: bool
+) -> Subscription:
+    """The subscription that a pull carries, or else that of its consumer's heartbeat. Raises if that is unknown."""
+    topic = header.topic
+    if header.sys_flag & PULL_SUBSCRIPTION:
+        return parse(topic, header.subscription, header.expression_type, header.sub_version)
+    language = "" if conn is None else conn.language
+    if known is None:
+        # Its master has changed, or its proxy has restarted, and Java 4 sends its next heartbeat only after up to 30 s.
+        if _filters_by_itself(header, language) and may_broadcast:
+            return parse(topic, ALL_TAGS, TAG)
+        raise RemoteProtocolError("the consumer's group info not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
+    own = known.subscription_of(conn, topic) if conn is not None and known.differs else None
+    if (found := own or known.subscriptions.get(topic)) is None:
+        raise RemoteProtocolError("the consumer's subscription not exist", ResponseCode.SUBSCRIPTION_NOT_EXIST)
+    if found.version >= header.sub_version:
+        return found
+    # Java renews the version at a rebalance, and skips the heartbeat that tells so if another is under way. The next comes after 30 s. The
+    # tags may have changed too, so the known ones could skip messages.
+    if _filters_by_itself(header, language):
+        return parse(topic, ALL_TAGS, TAG)
+    raise RemoteProtocolError("the consumer's subscription not latest", ResponseCode.SUBSCRIPTION_NOT_LATEST)
+
+
+def _in_contest(broker: BrokerProcess, conn: Connection, header: PullMessage, subscription: Subscription) -> Subscription:
+    """Add to a pull's subscription how it must read, if other members of its group may want other messages."""
+    group = header.consumer_group
+    topic = header.topic
+    known = broker.clients.consumers.get(group)
+    variant = None if known is None else known.variant_of(conn)
+    if variant is not None and variant.broadcasts:
+        return subscription
+    if topic == retry_topic(group) and broker.disputes.concerns(group):
+        return subscription if variant is None else attrs.evolve(subscription, contest=broker.disputes.retry_contest(group, variant))
+    # The members agree on this topic. A pull consumer may still name another filter in a pull than in its heartbeats.
+    if variant is not None and topic in variant.claims and not broker.disputes.is_disputed(group, topic):
+        return subscription
+    is_announced = variant is not None and topic in variant.claims and variant.version >= header.sub_version
+    is_told = is_announced or header.sys_flag & PULL_SUBSCRIPTION
+    contest = broker.disputes.contest(group, topic, subscription.interest if is_told else None)
+    return subscription if contest is None else attrs.evolve(subscription, contest=contest)
 
 
 def note_puller(broker: BrokerProcess, conn: Connection, header: PullMessage) -> None:
@@ -371,7 +408,12 @@ def read(opened: OpenStore, header: PullMessage, subscription: Subscription, off
     most, size = asked(header, *limits(opened, header, offset))
     source = opened.compaction if opened.compaction.used else opened.store
     began = trio.current_time()
-    pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks(header))
+    if (contest := subscription.contest) is None:
+        pull = source.pull(header.topic, header.queue_id, offset, most, size, subscription.filter, unpacks(header))
+    else:
+        pull, waits = own_part(source.pull(header.topic, header.queue_id, offset, most, size, contest.filter, False), offset, contest)
+        if waits:
+            broker.disputes.note_wait(header.consumer_group, header.topic, header.queue_id, pull.next_offset)
     if (ms := (trio.current_time() - began) * 1000) > broker.stats.get_max_ms:
         broker.stats.get_max_ms = ms
     if pull.count and header.topic.startswith(RETRY_PREFIX) and broker.deleted.latest > 0:
@@ -700,7 +742,7 @@ def _run_again(held: HeldPull, hold: Hold[Connection], *, final: bool) -> bytes 
     if type(header) is PartPull and header.topic in broker.topics.mappings:
         # Raises if this queue of a static topic has moved to another broker group while the pull waited.
         led_parts(broker.topics.mappings[header.topic], header.logical_id)
-    subscription = check(opened, header, hold.conn.language)
+    subscription = check(opened, header, hold.conn)
     if broker.offsets.resets and (reset := _told_of_reset(opened, command, header, hold.offset, held=True)) is not None:
         return reset
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
