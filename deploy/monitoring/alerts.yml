@@ -146,28 +146,24 @@ groups:
           summary: "The disk of {{ $labels.instance }} reaches its limit in {{ $value | humanizeDuration }}."
           runbook: docs/reference/alerts.md
       - alert: TrmqDiskNearlyFull
-        expr: trmq_disk_used_ratio > trmq_disk_limit_ratio - 0.05
+        # A busy broker keeps its disk 85 % full of finished messages, and deletes these as it needs room.
+        expr: >-
+          trmq_disk_used_ratio > trmq_disk_limit_ratio - 0.02
+          or trmq_disk_used_ratio and trmq_disk_used_ratio - trmq_disk_freeable_ratio > trmq_disk_limit_ratio - 0.1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full."
           runbook: docs/reference/alerts.md
       - alert: TrmqRetentionHeld
-        expr: >-
-          max by (namespace, trmq_release, cluster, node_id, topic, consumer_group)
-          (trmq_retention_held_bytes and ignoring (topic, consumer_group) trmq_disk_used_ratio > trmq_disk_limit_ratio - 0.2)
+        expr: max by (namespace, trmq_release, cluster, node_id, topic, consumer_group) (trmq_retention_held_bytes)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ with $labels.trmq_release }}{{ . }}: {{ end }}Topic {{ $labels.topic }} keeps {{ $value | humanize1024 }}B of expired
-            files on {{ $labels.node_id }}{{ with $labels.consumer_group }}, until group {{ . }} has read it{{ end }}.
-          runbook: docs/reference/alerts.md
-      - alert: TrmqUnreadDeleted
-        expr: max by (namespace, trmq_release, cluster, node_id) (increase(trmq_unread_deleted_messages_total[10m])) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ with $labels.trmq_release }}{{ . }}: {{ end }}Retention on {{ $labels.node_id }} has deleted unread messages."
+            {{ with $labels.trmq_release }}{{ . }}: {{ end }}Topic {{ $labels.topic }} keeps {{ $value | humanize1024 }}B of the log on
+            {{ $labels.node_id }}{{ with $labels.consumer_group }}, until group {{ . }} has read it. If that group is gone, run
+            `trmq group delete '{{ . }}' --topic '{{ $labels.topic }}' --yes`{{ end }}.
           runbook: docs/reference/alerts.md
       - alert: TrmqConsumerLag
         expr: >-

@@ -31,7 +31,21 @@ from . import (
     slave_read,
 )
 from .clause import ELECTED, REGISTRY
-from .features import access, applications, delay, filters, lite, moving, pop, rates, special_topics, timer, topic_retention, transactions
+from .features import (
+    access,
+    applications,
+    delay,
+    filters,
+    lite,
+    moving,
+    owed,
+    pop,
+    rates,
+    special_topics,
+    timer,
+    topic_retention,
+    transactions,
+)
 from .store import dispatch, flush, key_index, log_format, recovery, retention
 
 STORE_PAGES = (log_format, flush, recovery, dispatch, key_index, retention)
@@ -63,6 +77,7 @@ FEATURE_PAGES: tuple[ModuleType, ...] = (
     timer,
     special_topics,
     lite,
+    owed,
     topic_retention,
     moving,
     rates,

@@ -99,6 +99,9 @@ OFFSET_MOVED_TOPIC = "OFFSET_MOVED_EVENT"
 REVIVE_TOPIC_PREFIX = "rmq_sys_REVIVE_LOG_"
 MEMBER_TOPIC_PREFIX = "rmq_sys_SYNC_BROKER_MEMBER_"
 COMPACTED_TOPIC = "rmq_sys_trmq_compacted"
+CARRIED_TOPIC = "rmq_sys_trmq_carried"
+UNLISTED_TOPICS = frozenset({COMPACTED_TOPIC, CARRIED_TOPIC})
+"""Their records hold messages of other topics. So they are in no table of topics, and no client can read them."""
 REPLY_TOPIC_SUFFIX = "_REPLY_TOPIC"
 
 # --- agreements between brokers and clients

@@ -332,6 +332,12 @@ class Admin:
         The dead letters stay, with a warning, if the user may not delete their topic.
         """
 
+    def end_subscription(self, group: str, topic: str, *, cluster: str | None = None) -> bool:
+        """Remove a group's offsets in one topic, so that the brokers no longer keep its messages for that group.
+
+        Returns False if the group has not subscribed to the topic. Raises `RemoteRefused` while its consumers read the topic, and
+        `ConnectionLost` while one of the topic's masters is down."""
+
     def members(self, group: str, *, brokers: Collection[BrokerInfo] = ...) -> list[dict[str, Any]]:
         """A group's consumers (clientId, clientAddr, language, version); [] when it is offline. `brokers`: see `progress`."""
 

@@ -200,16 +200,15 @@ class _Reader(reader.StoreReader):
         return self.found
 
 
-def deleted(ages: list[int], reserve: int, force: bool) -> int:
-    """Retention deletes the oldest segments first and never the last (which has no age). Unless forced, it deletes only expired ones.
+def deleted(ages: list[int], reserve: int) -> int:
+    """The expired segments are the oldest ones, and never the last (which has no age).
 
     pre: len(ages) <= 3 and all(a >= 0 for a in ages) and reserve >= 0
     post: 0 <= __return__ <= len(ages)
-    post: force or all(a >= reserve for a in ages[:__return__])
-    post: force or __return__ == len(ages) or ages[__return__] < reserve
+    post: all(a >= reserve for a in ages[:__return__])
+    post: __return__ == len(ages) or ages[__return__] < reserve
     """
-    config = cast(Any, types.SimpleNamespace(delete_batch_max=10, reserve_ms=reserve))
-    return retention.deletable(config, ages, retention.Pressure.FORCE if force else retention.Pressure.NONE)
+    return retention.count_expired(cast(Any, types.SimpleNamespace(reserve_ms=reserve)), ages)
 
 
 def answered(steps: list[int], mark: int) -> list[int]:

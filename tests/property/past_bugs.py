@@ -8,7 +8,7 @@ from __future__ import annotations
 from support.patching import after, rewrite, wrap
 from support.seeded import Patch, bug
 from trmq.broker.features.clock.keeper import ClockKeeper
-from trmq.broker.features.retention.service import TopicRetention
+from trmq.broker.features.retention.expiry import TopicExpiry
 from trmq.broker.serving.reports import lag
 from trmq.client.core.roster import Listing, Roster
 from trmq.cluster_ops.moving import readers
@@ -26,7 +26,7 @@ def a_new_master_trusts_its_wall_clock(patch: Patch) -> None:
 
 @bug("P-KEEP-2", "P-KEEP-5")
 def retention_follows_the_wall_clock(patch: Patch) -> None:
-    rewrite(patch, TopicRetention, "_limit", "self._clock.now_ms()", "self._clock._wall_ms()")
+    rewrite(patch, TopicExpiry, "_limit", "self._clock.now_ms()", "self._clock._wall_ms()")
 
 
 @bug("P-KEEP-3", "P-KEEP-5")

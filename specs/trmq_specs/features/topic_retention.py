@@ -12,7 +12,8 @@ RocketMQ in ref:features#6. Apache's broker applies `reserve.time` only in its t
 
 **Not promised**:
 
-- When the master's disk is too full, a message may be deleted in spite of its topic's retention rule.
+- When a disk is too full, a message that all its consumer groups have finished may be deleted before its topic's retention time is over,
+  unless that time is longer than `fileReservedTime`.
 - trmq does not promise to hide a message at the exact moment at which its topic's own retention time is over. The master looks for expired
   messages at intervals of five minutes to an hour, and when the topic's rule changes.
 - A slave may still serve expired or purged messages until it has learned that its master hides them. An old master that does not know that
@@ -168,12 +169,11 @@ def _is_there(listed: TopicListed, sent: KeptSent) -> bool:
 
 @clause(
     "P-KEEP-1",
-    "As long as the disk is not so full that the broker must delete its oldest files (P-CLEAN-3), a message stays readable until the "
-    "consumer groups in its topic's attribute reserve.until.read have read it, unless an operator purges the topic (`trmq topic purge`). "
-    "Exception: after a fault, a broker may leave a message that its topic's retention rule still keeps out of its answers to pulls and "
-    "queries, but only until the broker group has settled (all its brokers are back, and it has had no fault for the topic's retention "
-    "time). The broker never reports that message as deleted: the first offset that it reports for the queue is not beyond the message, "
-    "so a consumer can still ask for the message later.",
+    "A message stays readable, also on a full disk, until the consumer groups in its topic's attribute reserve.until.read have read it, "
+    "unless an operator purges the topic (`trmq topic purge`). Exception: after a fault, a broker may leave a message that its topic's "
+    "retention rule still keeps out of its answers to pulls and queries, but only until the broker group has settled (all its brokers are "
+    "back, and it has had no fault for the topic's retention time). The broker never reports that message as deleted: the first offset "
+    "that it reports for the queue is not beyond the message, so a consumer can still ask for the message later.",
     source=ATTRIBUTES,
     mutants=("a_group_without_an_offset_holds_nothing", "the_cleaner_ignores_the_holders"),
     upstream="has no topic attribute reserve.until.read",
@@ -189,12 +189,13 @@ def unread_is_kept(history: History) -> Witnesses:
 
 @clause(
     "P-KEEP-2",
-    "As long as the disk is not so full that the broker must delete its oldest files (P-CLEAN-3), a message stays readable for its "
-    "topic's retention time (the attribute reserve.time), unless an operator purges the topic (`trmq topic purge`). A purge can hide "
-    "only the messages whose send began before the purge ended. Exception: after a fault, a broker may leave a message that its topic's "
-    "retention rule still keeps out of its answers to pulls and queries, but only until the broker group has settled (all its brokers "
-    "are back, and it has had no fault for the topic's retention time). The broker never reports that message as deleted: the first "
-    "offset that it reports for the queue is not beyond the message, so a consumer can still ask for the message later.",
+    "A message stays readable for its topic's retention time (the attribute reserve.time), unless an operator purges the topic (`trmq "
+    "topic purge`). Exception: if that time is not longer than fileReservedTime, a full disk may delete a message that all its consumer "
+    "groups have finished. A purge can hide only the messages whose send began before the purge ended. Exception: after a fault, a broker "
+    "may leave a message that its topic's retention rule still keeps out of its answers to pulls and queries, but only until the broker "
+    "group has settled (all its brokers are back, and it has had no fault for the topic's retention time). The broker never reports that "
+    "message as deleted: the first offset that it reports for the queue is not beyond the message, so a consumer can still ask for the "
+    "message later.",
     source=ATTRIBUTES,
     mutants=("a_longer_time_holds_no_file", "a_purge_reaches_beyond_the_log", "a_step_hides_young_messages"),
     upstream="has a retention time for one topic only with the tiered store",

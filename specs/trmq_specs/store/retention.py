@@ -30,11 +30,9 @@ has not expired."
 - trmq does not promise to delete an expired message at a certain time. The broker deletes the message's segment (its file of the commit
   log) only in the hour `deleteWhen` or while disk usage is above `diskMaxUsedSpaceRatio`, after the segment's other messages have expired,
   and when a newer segment exists. Any downtime of the broker delays the deletion further.
-- If the master's disk is too full, a message may be deleted before its retention time is over.
-- A scheduled message that is not yet due may be deleted if its master refuses sends because of a full disk, and for one minute cannot copy
-  the message out of an old segment (a file of the commit log).
+- If a broker's disk is too full, a message that is owed to nobody (P-OWED-1) may be deleted before its retention time is over.
 - A slave may delete its oldest segment (file of the commit log) if, for one minute, it has had no master and not enough free disk space to
-  take part in an election. The segment's messages need not have expired. The slave deletes only its own copy of them.
+  take part in an election. Its own tables must show that the segment's messages are finished. The slave deletes only its own copy of them.
 - An expired message may or may not still be readable.
 - Disk usage may rise above the configured limits.
 """
@@ -128,8 +126,9 @@ def takes_from_the_front(history: History) -> Witnesses:
     "While disk usage is above the limit (diskSpaceWarningLevelRatio), the broker refuses new messages but still serves reads. When there "
     "is space again, the broker accepts new messages without a restart. The disk usage that counts is the one that the broker measured in "
     "its latest round of retention (its periodic cleanup) since startup. Exception: while a broker refuses producers' messages because of "
-    "its disk usage, it may still write records of its own, such as the copies of scheduled messages. Exception: a slave goes on copying "
-    "its master's commit log until its own disk usage is halfway between diskSpaceWarningLevelRatio and 100%.",
+    "its disk usage, it may still write records of its own, such as the copies of scheduled messages, and it accepts retries and dead "
+    "letters. Exception: a slave goes on copying its master's commit log until its own disk usage is halfway between "
+    "diskSpaceWarningLevelRatio and 100%.",
     source="ref:ha-semantics#P-CLEAN-2; org.apache.rocketmq.store.RunningFlags#isWriteable",
     faults=("disk-full",),
     mutants=("full_disk_ignored", "full_disk_stops_readers", "full_for_good"),
@@ -154,8 +153,8 @@ def full_disk_refuses_puts_only(history: History) -> Witnesses:
 
 @clause(
     "P-CLEAN-3",
-    "The broker deletes no message before it expires (is older than fileReservedTime), unless the disk is so full that the broker must "
-    "delete the oldest files of the commit log (usage above diskSpaceCleanForciblyRatio, or above diskSpaceWarningLevelRatio if that is "
+    "The broker deletes no message before it expires (is older than fileReservedTime), unless its disk or a slave's is so full that "
+    "it must delete finished messages (usage above diskSpaceCleanForciblyRatio, or above diskSpaceWarningLevelRatio if that is "
     "lower). Exception: a message stays in the commit log but becomes unreadable before fileReservedTime is over, if an operator purges "
     "its topic, or if the topic has a shorter retention time of its own (P-KEEP-3, P-KEEP-5).",
     source="ref:store#8: fileReservedTime",
@@ -173,10 +172,10 @@ def nothing_goes_too_early(history: History) -> Witnesses:
     "The broker deletes a segment (a file of the commit log) once all its messages and the first message of the next segment have expired "
     "(are older than fileReservedTime). The deletion happens in the next round of retention (the periodic cleanup) during the hour "
     "deleteWhen, or as soon as the disk is too full to wait for that hour (usage above diskMaxUsedSpaceRatio). One round deletes at most "
-    "ten segments. Exception: the broker keeps an expired segment (file of the commit log) while it is still needed: by a topic's own "
-    "retention rule (P-KEEP-1, P-KEEP-2), by a slave that is about to copy it, by a compaction topic, or by a delayed message, a "
-    "scheduled message or an open transaction that waits in it. Exception: a slave deletes an expired segment (file of the commit log) "
-    "only after its master has deleted that segment.",
+    "ten segments. Exception: the broker keeps an expired segment (file of the commit log) while it is still needed: by owed messages "
+    "(P-OWED-1), by a topic's own retention rule (P-KEEP-1, P-KEEP-2), by a slave that is about to copy it, by a compaction topic, or by "
+    "a delayed message, a scheduled message or an open transaction that waits in it. Exception: a slave deletes an expired segment (file "
+    "of the commit log) only after its master has deleted that segment.",
     source="ref:store#8: deleteWhen, deleteFileBatchMax",
     kind="eventually",
     mutants=("nothing_expires", "waits_for_the_hour", "any_hour_will_do"),

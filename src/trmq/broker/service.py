@@ -42,6 +42,7 @@ from .membership.small_files.running import check_small_files
 from .released import ReleasedBroker
 from .round import Rounds
 from .services.cluster.cluster_lookup import refuse_duplicate_broker
+from .serving.reports.lag import first_wanted
 from .serving.server.waiting_port import serve_while_waiting
 from .serving.switching.hand_over import drain
 from .serving.switching.role_change import NO_ROOM, request_change
@@ -256,6 +257,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         if (loaded := await load_tables(opened)) is None:
             opened.store_service.durability.stays_unclean = opened.last_stop != "clean"  # the next start must still learn of a crash
             return
+        opened.owed.debts.first_wanted = partial(first_wanted, opened)
         progress.tell("starting: %d topics and %d consumer groups are loaded", len(self.topics.table), len(self.groups.table))
         async with trio.open_nursery() as nursery:
             await nursery.start(opened.clock_keeper.follow)

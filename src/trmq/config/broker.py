@@ -173,14 +173,16 @@ class BrokerConfig(MachineConfig):
     )
     reject_transaction_message: bool = f.flag(False, "refuse transactional (half) messages")
     # --- retention
-    file_reserved_time: int = f.whole(72, "retention time: hours for which messages are kept, unless their topic has its own rule")
+    file_reserved_time: int = f.whole(
+        72, "retention time: hours for which finished messages, and those of a topic without a group, are kept"
+    )
     delete_when: str = f.hours("04", "hours of the day at which expired files are deleted, separated by ';'")
     disk_max_used_space_ratio: int = f.whole(75, "percent of disk use above which expired files are deleted at any hour", 1, 100)
     disk_space_clean_forcibly_ratio: int = f.whole(
-        85, "percent of disk use above which files are deleted before they expire, if cleanFileForciblyEnable is true", 1, 100
+        85, "percent of disk use above which finished messages are deleted before they expire, if cleanFileForciblyEnable is true", 1, 100
     )
     disk_space_warning_level_ratio: int = f.whole(90, "percent of disk use above which sends are refused", 1, 100)
-    clean_file_forcibly_enable: bool = f.flag(True, "delete files before they expire when the disk is nearly full")
+    clean_file_forcibly_enable: bool = f.flag(True, "delete finished messages before they expire when the disk is nearly full")
     clean_resource_interval: int = f.whole(10_000, "ms between checks for files to delete", 1)
     scrub_bytes_per_second: int = f.whole(
         2 << 20, "bytes per second at which the scrubber, a background check, reads the data directory to find damage; 0: off", 0

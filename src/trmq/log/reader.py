@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
-from itertools import accumulate, compress
+from itertools import accumulate, chain, compress
 from math import ceil
 
 from trmq import kernel
@@ -28,6 +28,7 @@ from trmq.log.base.dispatch import INNER_MARK
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.placeholder import GivenUp, is_placeholder
 from trmq.log.base.results import Pull, PullStatus
+from trmq.log.carried.table import CarriedTable
 from trmq.log.commitlog.blocks import MANY
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import Segment
@@ -141,12 +142,20 @@ class StoreReader:
     `find_queue` returns a queue by topic and id, or None if it has never held a message.
     """
 
-    def __init__(self, config: StoreConfig, log: CommitLog, index: KeyIndex | None, find_queue: Callable[[str, int], Queue | None]) -> None:
+    def __init__(
+        self,
+        config: StoreConfig,
+        log: CommitLog,
+        index: KeyIndex | None,
+        find_queue: Callable[[str, int], Queue | None],
+        carried: CarriedTable,
+    ) -> None:
         self.config = config
         self.log = log
         self.index = index
         self.find_queue = find_queue
-        self.unpacker = Unpacker(log)
+        self.carried = carried
+        self.unpacker = Unpacker(log, carried)
         self.spacings: dict[object, float] = {}
         """For some filters that read records: how many units their last pull has scanned for each selected message."""
         self.confirm = log.max_phy
@@ -211,6 +220,10 @@ class StoreReader:
             return Pull(PullStatus.OFFSET_OVERFLOW_ONE, offset, low, high, [], 0, 0, -1)
         if offset > high:
             return Pull(PullStatus.OFFSET_OVERFLOW_BADLY, high, low, high, [], 0, 0, -1)
+        if index.carried is not None and offset < index.stored_from:
+            following = index.carried.offset_from(offset, index.stored_from)
+            if following > offset:  # a gap, which may have millions of offsets
+                return Pull(PullStatus.MESSAGE_WAS_REMOVING, following, low, high, [], 0, 0, -1)
         units = index.units(offset, max_messages) if wanted is None else None
         # A filter may skip units, or the first record has expired. Then `max_messages` units may be too few.
         if units is None or int.from_bytes(units[:8]) < self.log.min_phy:
@@ -218,8 +231,8 @@ class StoreReader:
         if not units:
             return Pull(PullStatus.OFFSET_FOUND_NULL, offset, low, high, [], 0, 0, -1)
         units = bytes(units)
-        # A unit may belong to an inner batch, which is one record with several messages.
-        if INNER_MARK in units[TAGS_AT::UNIT_SIZE]:
+        # A unit may belong to an inner batch, which is one record with several messages, or to a carried message.
+        if INNER_MARK in units[TAGS_AT::UNIT_SIZE] or (index.carried is not None and int.from_bytes(units[:8]) < self.log.min_phy):
             return self.unpacker.pull(index, units, offset, max_messages, max_bytes, wanted, unpacks)
         if wanted is not None and wanted.accepts is not None:
             return self._sift(index, units, offset, max_messages, max_bytes, wanted)
@@ -349,6 +362,8 @@ class StoreReader:
         """
         if phy_offset >= self.confirm:
             return None
+        if phy_offset < self.log.min_phy:
+            return self.carried.record(phy_offset, size)
         view = self.log.checked.record(phy_offset, size)
         return None if view is None or phy_offset + len(view) > self.confirm or is_placeholder(view) else view
 
@@ -369,7 +384,7 @@ class StoreReader:
 
     def time_at(self, phy: int) -> int | None:
         """Store time (ms since the epoch) of the record at log offset `phy`, None if there is none. Raises `Damaged`."""
-        view = self.log.checked.record(phy)
+        view = self.log.checked.record(phy) if phy >= self.log.min_phy else self.carried.record(phy)
         return None if view is None else store_time(view)
 
     def stored_before_ms(self, mark: int) -> int:
@@ -412,6 +427,9 @@ class StoreReader:
         return None if index is None else self._unit_ms(index, queue_offset)
 
     def _unit_ms(self, index: QueueIndex, queue_offset: int) -> int | None:
+        # A gap gets the time of the message before it, so that the times ascend.
+        if index.carried is not None and queue_offset < index.stored_from and (row := index.carried.row_up_to(queue_offset)) >= 0:
+            return index.carried.store_times[row]
         unit = index.unit(queue_offset)
         return None if unit is None else self.time_at(unit[0])
 
@@ -446,5 +464,12 @@ class StoreReader:
         most min(max_count, 64), and none below log offset `from_phy`.
         """
         wanted = min(max_count, QUERY_MAX)
-        candidates = iter(()) if self.index is None or wanted <= 0 else self.index.candidates(topic, key, begin_ms, end_ms)
+        if self.index is None or wanted <= 0:
+            return KeySearch(self, iter(()), topic, key, wanted, from_phy)
+        candidates: Iterator[int | NotInMemory | None] = self.index.candidates(topic, key, begin_ms, end_ms)
+        if topic in self.carried.topics:
+            # The key index may still have some of the carried messages, and none must be found twice.
+            start = self.log.min_phy
+            in_log = (one for one in candidates if not isinstance(one, int) or one >= start)
+            candidates = chain(in_log, self.carried.candidates(topic, key, begin_ms, end_ms, range(from_phy, start)))
         return KeySearch(self, candidates, topic, key, wanted, from_phy)

@@ -57,7 +57,7 @@ class StoreService:
         self.clock = self.clock_file.clock
         self.store.corrected = self.clock.corrected
         self.store.ages_from = self.clock.ages_from
-        self.cleaner = Cleaner(host, durability, self.clock_file)
+        self.cleaner = Cleaner(host, durability, self.clock_file, self.written)
         self._flush_now = Signal()
         self._backlog = Signal()
         self._indexing = trio.Lock()

@@ -47,10 +47,11 @@ from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.results import Put
 from trmq.log.base.retention import ages
 from trmq.log.batch import Batch
+from trmq.log.carried.table import CarriedTable
 from trmq.log.commitlog.checksums import record_check
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.limits import SHORT_BYTES, check_message
-from trmq.log.consumequeue.queue_table import QueueIndexSet
+from trmq.log.consumequeue.queue_table import UNKNOWN_END, QueueIndexSet
 from trmq.log.dispatch_backlog import DispatchBacklog
 from trmq.log.entries import DISPATCHED_AT_ONCE, DispatchEntry, LogDispatcher, Queue, QueueUnits, take_ready, weight
 from trmq.log.index.key_index import WAITING_MAX, KeyIndex
@@ -83,7 +84,7 @@ class Store(StoreReader):
         self, disk: Disk, config: StoreConfig, now_ms: Callable[[], int], log: CommitLog, indexes: QueueIndexSet, index: KeyIndex | None
     ) -> None:
         self.open_queues = OpenQueues(disk, indexes)
-        super().__init__(config, log, index, self.open_queues.find)
+        super().__init__(config, log, index, self.open_queues.find, CarriedTable(log.checked, indexes.show_carried))
         self.disk = disk
         self.indexes = indexes
         self._group = WriteGroup()
@@ -108,7 +109,9 @@ class Store(StoreReader):
         """The log is copied from another broker, or is being truncated. The store refuses appends and does not dispatch by itself."""
         self.follower: LogDispatcher | None = None
         self.refuse_writes: str | None = None
-        """Why appends are refused (disk too full), None if they are not."""
+        """Why appends are refused (disk too full), None if they are not. `beyond_the_disk_limit` lifts that."""
+        self.may_deliver = True
+        """Whether the disk has room for the copies that deliver waiting messages. That limit lies above the one for sends."""
         self.paused: Callable[[], Awaitable[None]] | None = None
         """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `WouldBlock`."""
         self.closed = False
@@ -216,21 +219,29 @@ class Store(StoreReader):
     def append_internal(
         self, topic: str, queue_id: int, body: bytes, born_ms: int, *, properties: bytes = b"", keys: Sequence[str] = ()
     ) -> Put:
-        """Add a record of the broker's own state, such as a journal's. It may exceed the size limit. Raises the errors of `append`."""
-        return self.append(
-            topic,
-            queue_id=queue_id,
-            body=body,
-            properties=properties,
-            flag=0,
-            sys_flag=0,
-            born_ms=born_ms,
-            born_host=self.config.store_host,
-            reconsume_times=0,
-            tags_code=0,
-            keys=keys,
-            again=True,
-        )
+        """Add a record of the broker's own state, such as a journal's. Raises the errors of `append`.
+
+        It may exceed the size limit, and the disk's limit for sends: without such records, no consumer could finish a message.
+        """
+        refusal = self.refuse_writes
+        self.refuse_writes = None
+        try:
+            return self.append(
+                topic,
+                queue_id=queue_id,
+                body=body,
+                properties=properties,
+                flag=0,
+                sys_flag=0,
+                born_ms=born_ms,
+                born_host=self.config.store_host,
+                reconsume_times=0,
+                tags_code=0,
+                keys=keys,
+                again=True,
+            )
+        finally:
+            self.refuse_writes = refusal
 
     def _append_any(
         self,
@@ -477,6 +488,18 @@ class Store(StoreReader):
     def queues(self) -> list[tuple[str, int]]:
         """(topic, queue id) of every queue, sorted."""
         return self.indexes.keys()
+
+    def continue_queue(self, topic: str, queue_id: int, end: int) -> None:
+        """If the queue is empty and ends below queue offset `end`, let it begin there.
+
+        A new slave has no record of a queue that got no message lately. As a master, it must not use that queue's offsets again.
+        """
+        if end <= self.indexes.known_end(topic, queue_id) < UNKNOWN_END:
+            return
+        queue = self.open_queue(topic, queue_id)
+        if max(queue.index.min_offset, queue.index.stored_from) == queue.next_offset < end:
+            queue.index.begin_at(end)
+            queue.next_offset = queue.committed_next = end
 
     def delete_topic(self, topic: str) -> None:
         """Remove the topic's queues. Its records, also uncommitted ones, stay in the log until they expire, but are in no queue."""

@@ -243,6 +243,7 @@ class RequestCode(IntEnum):
     TRMQ_COUNT_WAITING = 31055  # trmq only: their numbers in all topics
     TRMQ_GET_CLIENTS = 31056  # trmq only: an operator lists the connections of producers and consumers
     TRMQ_PURGE_TOPIC = 31065  # trmq only: an operator hides all messages of a topic
+    TRMQ_END_SUBSCRIPTION = 31066  # trmq only: an operator removes a consumer group from one topic
     CHANGE_MESSAGE_INVISIBLETIME = 200053
     NOTIFICATION = 200054
     POLLING_INFO = 200055

@@ -1,11 +1,13 @@
-"""The retention of one topic: its two attributes, and the answer to TRMQ_PURGE_TOPIC. Only trmq has that request."""
+"""The retention of one topic: its two attributes, who keeps its messages, and the requests that release them, which only trmq has."""
 
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC
 from trmq.wire.headers.base import Header
 from trmq.wire.names import check_group
 
@@ -19,6 +21,8 @@ GROUP_SEPARATOR = ";"
 """A comma would end the attribute."""
 GROUPS_MAX = 64
 HOUR_MS = 3_600_000
+TRIAL_GROUP_PREFIX = "trmq_consume_"
+"""The groups of `trmq consume` without `--group` begin so. No message is kept for them."""
 
 
 class RetentionRule(NamedTuple):
@@ -39,7 +43,8 @@ class RetentionRule(NamedTuple):
 
     def is_stricter(self, old: RetentionRule, brokers_hours: float) -> bool:
         """Whether this rule may lose a message that `old` keeps."""
-        return self.hours_or(brokers_hours) < old.hours_or(brokers_hours) or not set(old.groups) <= set(self.groups)
+        begins_to_expire = self.hours is not None and old.hours is None  # without a time of its own, a topic keeps unread messages
+        return begins_to_expire or self.hours_or(brokers_hours) < old.hours_or(brokers_hours) or not set(old.groups) <= set(self.groups)
 
 
 NO_RULE = RetentionRule()
@@ -59,6 +64,54 @@ def check_retention(attributes: Mapping[str, str]) -> str | None:
     if any(check_group(group) is not None for group in groups):
         return f"attribute {UNTIL_READ}={text[:200]} is not supported; give names of consumer groups, separated by {GROUP_SEPARATOR}"
     return None
+
+
+class Holder(NamedTuple):
+    """Why a broker keeps messages of a topic: a consumer group has not finished them, or without `group`, the topic itself keeps them."""
+
+    topic: str
+    group: str = ""
+
+    def __str__(self) -> str:
+        if self.group:
+            return f"consumer group {self.group} has not finished its messages in topic {self.topic}"
+        if self.topic.startswith(DLQ_PREFIX):
+            return f"consumer group {self.topic.removeprefix(DLQ_PREFIX)} has dead letters"
+        if self.topic == SCHEDULE_TOPIC:
+            return "messages with a delay level are waiting"
+        return f"topic {self.topic} keeps its messages for its whole retention time"
+
+    def remedy(self) -> str:
+        """What an operator can do about it, with the command that releases the messages."""
+        topic = shlex.quote(self.topic)
+        if self.group and not self.topic.startswith(RETRY_PREFIX):
+            return f"start its consumers, or give the messages up with `trmq group delete {shlex.quote(self.group)} --topic {topic} --yes`"
+        if self.group:
+            return f"start its consumers, or give the retries up with `trmq topic purge {topic} --yes`"
+        if self.topic.startswith(DLQ_PREFIX):
+            return f"resend or export them, and then run `trmq topic purge {topic} --yes`"
+        if self.topic == SCHEDULE_TOPIC:
+            return "wait until they are due, or free some space"
+        return f"start a consumer group for it, or shorten that time with `trmq topic create {topic} --keep 1h --yes`"
+
+
+class SlaveRoom(Header):
+    """Fields that a slave adds to GET_BROKER_RUNTIME_INFO when its retention asks where the master's log begins."""
+
+    trmq_slave_id: int | None = None
+    trmq_free_below: int = 0
+    """The slave's disk is filling, so the master shall delete the finished messages below this log offset."""
+    trmq_is_full: bool = False
+    """The slave's disk is above the limit for sends."""
+
+
+class EndSubscription(Header):
+    consumer_group: str
+    topic: str
+
+
+class EndSubscriptionResponse(Header):
+    has_subscribed: bool
 
 
 class PurgeTopic(Header):

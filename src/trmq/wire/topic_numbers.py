@@ -33,7 +33,7 @@ class TopicNumbers(Body):
     """The topic's `reserve.time`, if it has one."""
     until_read: list[str] = field(default_factory=list)
     held_bytes: dict[str, int] = field(default_factory=dict)
-    """The bytes of expired log files that are kept until a group of `until_read` has read them, by group. Those that are kept for
+    """The bytes of the log that are kept for a group that is far behind, by group. Those that are kept for
     `keep_hours` are under the empty name."""
 
 

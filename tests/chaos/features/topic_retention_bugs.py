@@ -7,12 +7,11 @@ from typing import Any
 
 from support.seeded import Patch, bug
 from trmq.broker.features.feature import NOTHING
-from trmq.broker.features.retention import holding, service
+from trmq.broker.features.retention import debts, expiry
+from trmq.broker.features.retention.owed import OwedMessages
 from trmq.broker.services.changes.deletions import DeletionCopy
 from trmq.broker.tables.deletion import AGED, PURGED, DeletedTopics
 from trmq.broker.tables.offsets import OffsetTable
-from trmq.log import Store
-from trmq.log.durability.cleaner import Cleaner
 from trmq.log.reader import StoreReader
 from trmq.wire.retention import RetentionRule
 
@@ -21,24 +20,26 @@ WITH_SLAVES = (1, 2, 3, 5)
 
 @bug("P-KEEP-1")
 def a_group_without_an_offset_holds_nothing(patch: Patch) -> None:
-    def first_unread(store: Store, offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
+    def kept_offset(offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
         offset = offsets.query(group, topic, queue_id)
-        return NOTHING if offset is None else holding.first_needed(store, topic, queue_id, offset)
+        return NOTHING if offset is None else offset
 
-    patch.setattr(service, "first_unread", first_unread)
+    patch.setattr(debts, "kept_offset", kept_offset)
+    patch.setattr(expiry, "kept_offset", kept_offset)
 
 
 @bug("P-KEEP-1")
 def the_cleaner_ignores_the_holders(patch: Patch) -> None:
-    async def all_of_them(self: Cleaner, count: int) -> int:
-        return count
+    async def release(self: OwedMessages, end: int, reach: int) -> bool:
+        return True
 
-    patch.setattr(Cleaner, "_not_held", all_of_them)
+    patch.setattr(OwedMessages, "release", release)
 
 
 @bug("P-KEEP-2")
 def a_longer_time_holds_no_file(patch: Patch) -> None:
-    patch.setattr(service, "first_needed", lambda store, topic, queue_id: NOTHING)
+    terms_of = debts.terms_of
+    patch.setattr(debts, "terms_of", lambda *arguments: terms_of(*arguments)._replace(kept_ms=None, expiry_ms=0))
 
 
 @bug("P-KEEP-2")
@@ -49,8 +50,8 @@ def a_purge_reaches_beyond_the_log(patch: Patch) -> None:
 
 @bug("P-KEEP-2")
 def a_step_hides_young_messages(patch: Patch) -> None:
-    limit = service.TopicRetention._limit
-    patch.setattr(service.TopicRetention, "_limit", lambda self, kept_ms: limit(self, kept_ms - 12_000))
+    limit = expiry.TopicExpiry._limit
+    patch.setattr(expiry.TopicExpiry, "_limit", lambda self, kept_ms: limit(self, kept_ms - 12_000))
 
 
 def _slaves_ignore(patch: Patch, prefix: str) -> None:

@@ -82,8 +82,8 @@ def full_for_good(patch: Patch) -> None:
     """After the disk was full once, puts are refused until a restart."""
     said: list[str] = []
 
-    def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> DiskVerdict:
-        found: DiskVerdict = original(config, usage, total)
+    def pressure(original: Any, config: StoreConfig, usage: float, *more: Any) -> DiskVerdict:
+        found: DiskVerdict = original(config, usage, *more)
         said.extend([found.refuse] if found.refuse else [])
         return attrs.evolve(found, refuse=said[0] if said else None)
 
@@ -101,16 +101,16 @@ def full_disk_stops_readers(patch: Patch) -> None:
 
 @bug("P-CLEAN-3", stories=("days_go_by",))
 def goes_an_hour_early(patch: Patch) -> None:
-    def deletable(original: Any, config: StoreConfig, ages: Sequence[int | None], level: Pressure) -> int:
-        return int(original(attrs.evolve(config, reserve_ms=config.reserve_ms - 30 * HOUR_MS), ages, level))
+    def count_expired(original: Any, config: StoreConfig, ages: Sequence[int | None]) -> int:
+        return int(original(attrs.evolve(config, reserve_ms=config.reserve_ms - 30 * HOUR_MS), ages))
 
-    wrap(patch, cleaner, "deletable", deletable)
+    wrap(patch, cleaner, "count_expired", count_expired)
 
 
 @bug("P-CLEAN-3", stories=("disk_fills_up",))
 def any_pressure_takes_the_oldest(patch: Patch) -> None:
-    def pressure(original: Any, config: StoreConfig, usage: float, total: int) -> DiskVerdict:
-        found: DiskVerdict = original(config, usage, total)
+    def pressure(original: Any, config: StoreConfig, usage: float, *more: Any) -> DiskVerdict:
+        found: DiskVerdict = original(config, usage, *more)
         return attrs.evolve(found, level=Pressure.FORCE) if found.level is Pressure.EXPIRED else found
 
     wrap(patch, cleaner, "pressure", pressure)

@@ -28,7 +28,7 @@ FOLDER = ROOT / "deploy" / "monitoring"
 RULES = (FOLDER / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"alert: Trmq(\w+)", RULES))
 DASHBOARD = json.loads((FOLDER / "dashboard.json").read_text())
-OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "UnreadDeleted", "EventLoopBlocked"}
+OF_ONE_BROKER = {"DiskFilling", "DiskNearlyFull", "EventLoopBlocked"}
 BY_PROMTOOL = {"Unfit", "MasterUnreachable", "ConsumerStuck", "CertificateExpiring", "RetentionHeld", "ClockSkewed", "LimitNearlyFull"}
 """These are tested with given series. Their metrics have tests of their own."""
 BY_PROMTOOL |= {"StandbyLag", "StandbyMissing", "AwaitsConsent", "LostMessages", "Damaged", "DamageRepaired", "BackupOld"}
@@ -227,21 +227,29 @@ def test_a_clock_that_is_behind_alerts_until_it_is_set(tmp_path):
 
 
 @pytest.mark.slow
-def test_held_files_alert_with_their_topic_and_group_only_on_a_filling_disk(tmp_path):
-    used = {"filling": "0.7x20 0.5x10", "roomy": "0.5x30"}
-    series = [{"series": f'trmq_disk_used_ratio{{node_id="{node}"}}', "values": values} for node, values in used.items()]
-    series += [{"series": f'trmq_disk_limit_ratio{{node_id="{node}"}}', "values": "0.85x30"} for node in used]
+def test_a_holder_of_the_log_alerts_with_the_command_that_releases_it(tmp_path):
     holders = 'topic="orders",consumer_group="billing"', 'topic="audit",consumer_group=""'
-    series += [
-        {"series": f'trmq_retention_held_bytes{{node_id="{node}",{one}}}', "values": f"{3 << 30}x30"} for node in used for one in holders
-    ]
-    keeps = "keeps 3GiB of expired files on filling"
+    series = [{"series": f'trmq_retention_held_bytes{{node_id="a",{one}}}', "values": f"{3 << 30}x17 stale"} for one in holders]
+    keeps = "keeps 3GiB of the log on a"
+    release = "If that group is gone, run `trmq group delete 'billing' --topic 'orders' --yes`"
     group = (
-        {"node_id": "filling", "topic": "orders", "consumer_group": "billing"},
-        f"Topic orders {keeps}, until group billing has read it.",
+        {"node_id": "a", "topic": "orders", "consumer_group": "billing"},
+        f"Topic orders {keeps}, until group billing has read it. {release}.",
     )
-    topic = {"node_id": "filling", "topic": "audit"}, f"Topic audit {keeps}."
+    topic = {"node_id": "a", "topic": "audit"}, f"Topic audit {keeps}."
     checks = [expected("TrmqRetentionHeld", 15, group, topic), expected("TrmqRetentionHeld", 25)]
+    promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
+
+
+@pytest.mark.slow
+def test_finished_messages_do_not_make_a_disk_nearly_full(tmp_path):
+    freeable = {"busy": 0.8, "backlog": 0.01}
+    series = [
+        {"series": f'trmq_disk_{name}_ratio{{instance="{node}"}}', "values": f"{value}x10"}
+        for node in freeable
+        for name, value in (("used", 0.85), ("limit", 0.9), ("freeable", freeable[node]))
+    ]
+    checks = [expected("TrmqDiskNearlyFull", 5, ({"instance": "backlog", "severity": "critical"}, "The disk of backlog is 85% full."))]
     promtool_agrees(tmp_path, {"input_series": series, "alert_rule_test": checks})
 
 
@@ -344,7 +352,7 @@ def test_the_alerts_of_one_broker(tmp_path, disk):
 
         prometheus.fires("EventLoopBlocked", fault=freeze)
         prometheus.fires("DiskFilling")
-        assert not prometheus.firing() & {"DiskNearlyFull", "UnreadDeleted"}
-        prometheus.fires("DiskNearlyFull", "UnreadDeleted", fault=lambda: server.put(bytes(200_000)))
+        assert "DiskNearlyFull" not in prometheus.firing()
+        prometheus.fires("DiskNearlyFull", fault=lambda: server.put(bytes(200_000)))
         (disk / "ballast").unlink()
         prometheus.clears(*OF_ONE_BROKER)

@@ -205,6 +205,7 @@ async def test_an_expired_message_names_the_groups_that_never_got_it(
     async with running("b") as lab, lab.connect() as mq, mq.producer() as producer:
         broker = await lab.start_broker("a", file_reserved_time=0, delete_when=";".join(f"{hour:02}" for hour in range(24)))
         await send(mq, 2)
+        await mq.admin.create_topic("T", broker=lab.address("a"), attributes={"reserve.time": "0.0001"})
         for name, to_ms in ("late", 0), ("quick", -1):
             await mq.admin.create_group(name)
             await mq.admin.reset_offset(name, "T", to_ms=to_ms)

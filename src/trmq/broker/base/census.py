@@ -267,6 +267,9 @@ class Census:
         if index is None or len(units := bytes(index.units(first, count))) < count * UNIT_SIZE:
             raise CorruptRecord("a waiting message is not counted, because its consume queue no longer has it")
         starts, sizes, codes = zip(*[UNIT.unpack_from(units, (offset - first) * UNIT_SIZE) for offset in offsets], strict=True)
+        # The error below makes the caller read carried messages one by one.
+        if len(offsets) == 1 and starts[0] < log.min_phy and (carried := self._store.record(starts[0], sizes[0])) is not None:
+            return [(first, self._judge(part, carried, first, starts[0], codes[0]))]
         if min(starts) < log.min_phy or max(starts) >= log.max_phy or min(sizes) <= 0:
             raise CorruptRecord("a waiting message is not counted, because the commit log no longer has it")
         records = log.blocks.records(starts, sizes, sum(sizes), log.max_phy, merged=False)

@@ -135,6 +135,8 @@ def queued_record(store: Store, phy: int, size: int) -> memoryview | None:
 
     Raises `Damaged`, and `CorruptRecord` if the unit points outside the log.
     """
+    if phy < store.min_phy and store.carried.count:
+        return store.record(phy, size)
     if size <= 0 or phy < store.min_phy or phy + size > store.max_phy:
         raise CorruptRecord(f"a consume queue points to log offset {phy}, which is outside the commit log; run `trmq store check`")
     # A dispatch that the disk has interrupted leaves units beyond `confirm`. Their records must not look given up.

@@ -109,8 +109,6 @@ class Feature:
     """The message properties that ask for `put_hook`."""
     private_properties: frozenset[str] = frozenset()
     """The properties that it changes or removes when it copies a message out of `topic`. The kernel leaves such a copy to Python."""
-    waiting = ""
-    """Its waiting messages in the words of a warning, such as "delayed messages". If it is set, retention asks `needed_from`."""
 
     def __init__(self, broker: BrokerServices) -> None:
         self.broker = broker
@@ -191,7 +189,7 @@ class Feature:
         """The log of this slave is about to end at `at`. Lower what the feature keeps in tables: they are written next."""
 
     def needed_from(self) -> int:
-        """The log offset of the oldest record that waits. Retention keeps the log from there on, unless the disk is too full."""
+        """The log offset of the oldest record that waits. A slave without a master keeps the log from there on."""
         return NOTHING
 
     async def kept_from(self, wanted: int) -> int:
@@ -199,7 +197,7 @@ class Feature:
         return NOTHING
 
     def disk_is_filling(self) -> None:
-        """The oldest file of the log may soon be removed by force."""
+        """Retention may soon want to remove the oldest file of the log."""
 
     async def copied_out(self, end: int) -> bool:
         """A master is about to remove the log below `end`. Copy what must survive, and return whether that part may go."""

@@ -20,9 +20,13 @@ from trmq.broker.features.dedup.duplicates import Duplicates
 from trmq.broker.features.delay.service import DelayService
 from trmq.broker.features.feature import BrokerServices, Features
 from trmq.broker.features.lite.service import LiteTopics
+from trmq.broker.features.pop.progress import Place
 from trmq.broker.features.pop.service import Pops
+from trmq.broker.features.retention.carrier import Carrier
+from trmq.broker.features.retention.debts import Debts, Progresses, Unfinished
+from trmq.broker.features.retention.expiry import TopicExpiry
+from trmq.broker.features.retention.owed import OwedMessages
 from trmq.broker.features.retention.policy import BrokerRetention
-from trmq.broker.features.retention.service import TopicRetention
 from trmq.broker.features.timers.service import TimerService
 from trmq.broker.features.transactions.service import Transactions
 from trmq.broker.services.changes.deletions import DeletionCopy
@@ -35,6 +39,7 @@ from trmq.broker.tables.role_file import save_identity
 from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.log import Store, StoreService
 from trmq.log.durability.cleaner import Cleaner
+from trmq.log.entries import Queue
 from trmq.message import MSG_REGION, TIMERS, TRACE_ON, TRAN_MSG
 from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.group_file import GroupFile
@@ -106,12 +111,14 @@ class OpenStore:
     """It also knows the leases while a slave stands in for its master."""
     lite: WhileMasterServes[LiteTopics]
     compaction: WhileRoundServes[Compaction]
+    carrier: WhileStoreRunsRounds[Carrier]
     system_queues: WhileRoundServes[dict[str, Callable[[int, int], None]]]
     """System topic -> its reader's `arrived`. Each role enters the topic of the changes."""
 
     # --- which messages are kept
     log_start: WhileStoreRunsRounds[LogStart]
-    retention: WhileStoreRunsRounds[TopicRetention]
+    retention: WhileStoreRunsRounds[TopicExpiry]
+    owed: WhileStoreRunsRounds[OwedMessages]
     retention_policy: WhileStoreRunsRounds[BrokerRetention]
 
     def __init__(self, broker: BrokerProcess, service: StoreService, group_file: GroupFile, identity: Identity) -> None:
@@ -192,26 +199,31 @@ class OpenStore:
         self.pops = features.add(Pops)
         self.lite = features.add(LiteTopics)
         self.compaction = features.add(Compaction)
+        self.carrier = features.add(Carrier)
 
     def _make_retention(self, cleaner: Cleaner) -> None:
         """Make the parts that decide which messages are kept, and give the store's `cleaner` its policy."""
         broker = self.broker
-        features = self.features
-        self.log_start = LogStart(
-            store=self.store,
-            offsets=broker.offsets,
-            topics=broker.topics,
-            group_file=self.group_file,
-            is_slave=lambda: broker.is_slave,  # the role changes while the store is open
-            copied_out=features.copied_out,
-            waiting={one.waiting: one.needed_from for one in features if one.waiting},
-            now_ms=broker.now_ms,
-            elects=broker.config.elects,
+        self.log_start = LogStart(self.store_service, self.group_file, elects=broker.config.elects)
+        self.retention = TopicExpiry(self.services, self._is_working_master, self.note_hidden, self._deletions_shared, self.carrier)
+        progresses = Progresses(self.delay.safe.first_undelivered, self.delay.safe.note, self._unacknowledged)
+        self.owed = OwedMessages(self.services, Debts(self.services, progresses), self.carrier, self._is_working_master)
+        self.retention_policy = cleaner.policy = BrokerRetention(
+            broker=self.services,
+            features=self.features,
+            log_start=self.log_start,
+            expiry=self.retention,
+            owed=self.owed,
+            carrier=self.carrier,
+            reserve=broker.reserve,
         )
-        self.retention = TopicRetention(self.services, self._is_working_master, self.note_hidden, self._deletions_shared)
-        self.log_start.has_left = broker.clients.has_left
-        self.log_start.holders_below = self.retention.holders_below
-        self.retention_policy = cleaner.policy = BrokerRetention(features, self.log_start, self.retention, broker.reserve)
+
+    def _unacknowledged(self, group: str, queue: Queue, offset: int) -> Unfinished | None:
+        """What a group that pops has not finished of a queue. None unless its leases are known, and agree with its `offset`."""
+        progress = self.pops.table.get(Place(group, queue.topic, queue.queue_id))
+        if progress is None or progress.number != queue.number or progress.floor != offset:
+            return None
+        return Unfinished(progress.next, list(progress.leases))
 
     def _new_failover(self) -> Failover:
         """Make the state of the elections, from what the last stop may have taken from the log."""

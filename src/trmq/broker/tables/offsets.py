@@ -223,6 +223,8 @@ class OffsetTable(Table):
         """The log end that a slave's offsets were valid for, until `loading` has compared them with the queues."""
         self.touched: set[str] = set()
         """The keys that have changed since `OffsetWatch` last took this set."""
+        self.needed_again: set[str] = set()
+        """The topics in which a group was moved back or has subscribed, since retention last cleared this set."""
         self.uncompared: Uncompared | None = None
         """Set while an elected slave compares its offsets with the queues ahead of a promotion."""
         self.supplement = OffsetChanges(self, now_ms)
@@ -269,8 +271,12 @@ class OffsetTable(Table):
                 if hand_back:
                     self.owed.setdefault(key, {})[queue_id] = offset
             if before is not None and offset < before:
-                self.on_back(group, topic, {queue_id: offset})
+                self._moved_back(group, topic, {queue_id: offset})
         return True
+
+    def _moved_back(self, group: str, topic: str, offsets: dict[int, int]) -> None:
+        self.needed_again.add(topic)
+        self.on_back(group, topic, offsets)
 
     def note_choice(self, key: str, queue_id: int, log_end: int, *, is_rewind: bool) -> None:
         """Note that a seek or a tool has set this offset, when the log ended at `log_end`.
@@ -302,7 +308,7 @@ class OffsetTable(Table):
         self._save_and_log(key, former | queues)
         self.note_rewind(key)
         lowered = {queue_id: offset for queue_id, offset in queues.items() if offset < former.get(queue_id, 0)}
-        self.on_back(target, topic, lowered)
+        self._moved_back(target, topic, lowered)
         self.on_first(target, topic, queues.keys() - former.keys())
         return True
 
@@ -361,7 +367,7 @@ class OffsetTable(Table):
         self.note_rewind(key)
         self._save_and_log(key, moved)
         self._save_soon()
-        self.on_back(group, topic, moved)
+        self._moved_back(group, topic, moved)
 
     def reset_pending(self, group: str, topic: str, queue_id: int) -> bool:
         return queue_id in self.resets.get(f"{topic}@{group}", ())
@@ -425,9 +431,20 @@ class OffsetTable(Table):
         if is_first or is_earlier:
             key = f"{topic}@{group}"
             self.began[key] = ms
+            self.needed_again.add(topic)
             self.changed(key)
             self._save_soon()
             self.on_change(BeganEntry, key)
+
+    def forget_start_times(self, groups: Container[str]) -> Steps[None]:
+        """Make the start times of these groups unknown. They are deleted, so their offsets must keep no message in the log."""
+        pace = Pace()
+        for key in list(self.began):
+            topic, _, group = key.rpartition("@")
+            if group in groups and key in self.began:
+                self.begin(group, topic, 0)
+            if pace.due():
+                yield
 
     def start_provisionally(self, group: str, topic: str, queue_id: int, offset: int, since_ms: int) -> None:
         """Start a group at the offset for `since_ms`. It may go back later, when a broker that was down knows an earlier time."""

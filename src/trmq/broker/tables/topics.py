@@ -25,7 +25,6 @@ from trmq.config import BrokerConfig
 from trmq.message import (
     AUTO_CREATE_TOPIC,
     BENCHMARK_TOPIC,
-    COMPACTED_TOPIC,
     DELAY_LEVELS_MS,
     DLQ_PREFIX,
     HALF_TOPIC,
@@ -43,6 +42,7 @@ from trmq.message import (
     SELF_TEST_TOPIC,
     SENDS_STATE,
     TIMER_TOPIC,
+    UNLISTED_TOPICS,
     WRITE,
 )
 from trmq.runtime.pacing import Pace
@@ -251,7 +251,7 @@ class TopicTable(Table):
         `queue_count`, and so does any topic under a controller. There, an Apache broker may be elected again before it has copied this
         entry, and its own entry would hide the messages of further queues.
         """
-        if topic not in self.table and (check_topic(topic) is not None or topic == COMPACTED_TOPIC):
+        if topic not in self.table and (check_topic(topic) is not None or topic in UNLISTED_TOPICS):
             return None
         if self.copied is not None and topic not in self.table:
             self.copied.hidden.append(topic)

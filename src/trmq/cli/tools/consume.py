@@ -21,6 +21,7 @@ from trmq.client import Client, Consumer, FromWhere, Reader, SimpleConsumer, Sql
 from trmq.client.core.unsupported import OnlyApacheProxy
 from trmq.common.plain_text import escape_controls, printable
 from trmq.errors import ConfigError, RemoteRefused, RouteNotFound, TrmqError
+from trmq.wire.retention import TRIAL_GROUP_PREFIX
 
 GROUP_CHARS_MAX = 120
 """The longest group name that every broker accepts."""
@@ -84,7 +85,7 @@ def consume(
 
     where, since_ms = beginning(from_ or ("first" if peek else "last"))
     # Each topic has its own default group. In a shared group, a member with another topic would be given queues that it does not read.
-    name = f"trmq_consume_{topic}"[:GROUP_CHARS_MAX] if group is None else group
+    name = f"{TRIAL_GROUP_PREFIX}{topic}"[:GROUP_CHARS_MAX] if group is None else group
     bodies = Bodies()
 
     async def work(mq: Client) -> int:

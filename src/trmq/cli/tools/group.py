@@ -199,10 +199,26 @@ def clone_group(
     return with_client(work, namesrv)
 
 
-def delete_group(group: str, *, yes: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
-    """Delete a group, its offsets, retry and dead-letter topics; needs --yes. (mqadmin deleteSubGroup)"""
+def delete_group(group: str, *, topic: str | None = None, yes: bool = False, cluster: str | None = None, namesrv: NameServer = None) -> int:
+    """Delete a group, its offsets, retry and dead-letter topics; needs --yes. (mqadmin deleteSubGroup)
+
+    Parameters
+    ----------
+    topic
+        Delete only the group's offsets in this topic, so that its messages are no longer kept for the group.
+    """
+
+    async def leave(mq: Client, topic: str) -> int | None:
+        if not yes:
+            raise ConfigError(f"group {group} loses its place in topic {topic}, and the messages that it has not read; add --yes to do it")
+        if not await mq.admin.end_subscription(group, topic, cluster=cluster):
+            return fail(f"group {group} has not subscribed to topic {topic}")
+        print(f"topic {topic} no longer keeps messages for group {group}")
+        return None
 
     async def work(mq: Client) -> int | None:
+        if topic is not None:
+            return await leave(mq, topic)
         if await mq.admin.group(group) is None:
             return fail(f"group {group} does not exist")
         if not yes:

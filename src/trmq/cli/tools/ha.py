@@ -306,9 +306,6 @@ def show_groups(groups: Sequence[Mapping[str, Any]]) -> None:
                     f"{group['broker']}: {who} has refused {member['refused']} replication connection(s) so far, most recently: "
                     f"{member['last_refusal']}"
                 )
-            if deleted := member.get("deletions"):
-                last = f"most recently {ago(deleted['last_ms'], now_ms())}: {deleted['last']}"
-                print(f"{group['broker']}: {who} had {deleted['count']} deletions of unexpired or unread data, {last}")
     for advice in dict.fromkeys(sentence for group in groups for sentence in group.get("advice", ())):
         print(f"advice: {advice}")
 

@@ -14,7 +14,7 @@ from trmq.cluster_ops.survey.changes import masters_of
 from trmq.cluster_ops.survey.retention_time import SECONDS, age_text, reserved_hours, time_text
 from trmq.common.plain_text import amount, escape_controls
 from trmq.errors import ConfigError
-from trmq.wire.retention import UNTIL_READ
+from trmq.wire.retention import UNTIL_READ, Holder
 
 
 def retention_attributes(keep: str | None, until_read: str | None) -> dict[str, str]:
@@ -64,11 +64,14 @@ async def tell_retention(mq: Client, topic: str, wanted: Mapping[str, str], addr
 def _kept(hours: float | None, groups: tuple[str, ...] | list[str]) -> str:
     """A retention rule in words, to follow "kept". `hours` is None for the broker's own time."""
     time = "for the broker's retention time (fileReservedTime)" if hours is None else f"for {time_text(hours)}"
+    if hours is None:
+        return f"{time}, and until read by {', '.join([*groups, 'each group that subscribes'])}"
     return f"{time}, and until read by {', '.join(groups)}" if groups else time
 
 
 def retention_for_people(row: Mapping[str, Any]) -> dict[str, str]:
     """The lines about retention in `trmq topic show`, from a row of `topic_rows`. A topic without a rule of its own has none."""
     lines = {"kept": _kept(row["keep_hours"], row["until_read"])} if row["keep_hours"] or row["until_read"] else {}
-    holders = [f"{amount(one['bytes'])} at {one['broker']} for {one['group'] or 'its retention time'}" for one in row["held"]]
-    return lines | ({"holds expired files": ", ".join(holders)} if holders else {})
+    holds = [(one, Holder(row["topic"], one["group"])) for one in row["held"]]
+    texts = [f"{amount(one['bytes'])} of the log at {one['broker']}, because {holder}: {holder.remedy()}" for one, holder in holds]
+    return lines | ({"holds": "; ".join(texts)} if texts else {})

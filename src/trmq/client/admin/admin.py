@@ -58,7 +58,7 @@ from .offset_query import message_at
 from .offset_reset import OffsetReset
 from .pop_resend import TO_ORIGIN, needs_way_for_pops
 from .results import BrokerInfo, QueueProgress, QueueStats
-from .retention import purge
+from .retention import end_subscription, purge
 from .role_change import change_role
 from .sites import Sites
 from .tables import BrokerTables, topic_fields
@@ -552,6 +552,23 @@ class Admin:
                 if not is_denied(error.code, error.remark):
                     raise
                 logger.warning("group %s is deleted, but its topic %s stays: %s", group, topic, error.remark)
+
+    async def end_subscription(self, group: str, topic: str, *, cluster: str | None = None) -> bool:
+        """Remove a group's offsets in one topic, so that the brokers no longer keep its messages for that group.
+
+        Returns False if the group has not subscribed to the topic. Raises `RemoteRefused` while its consumers read the topic, and
+        `ConnectionLost` while one of the topic's masters is down.
+
+        >>> async def main():
+        ...     async with trmq.connect(namesrv) as mq:
+        ...         await mq.admin.create_topic("orders", queues=1)
+        ...         print(await mq.admin.end_subscription("billing", "orders"))
+        >>> trio.run(main)
+        False
+        """
+        _require(check_group(group) or check_topic(topic))
+        route = await self._route_to_change(topic, cluster)
+        return await end_subscription(self._instance, group, topic, await self._every_master(cluster, route))
 
     async def _delete_pop_retries(self, topic: str, masters: Collection[str], cluster: str | None) -> None:
         """`delete_topic` for a name with a `+`. Apache's broker and earlier releases keep such a topic when its group is deleted."""

@@ -1,6 +1,6 @@
 """`DeadLetters`: reads a group's dead-letter topic, and sends its messages again.
 
-A dead letter stays in its topic until retention deletes it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
+A resent dead letter stays until retention meets it. The copy that `resend` makes keeps the UNIQ_KEY, and names the dead letter in
 the property DEAD_LETTER_ID. So the key index, or else `ResentCopies`, tells whether a dead letter was resent, and an interrupted run can be
 repeated. A dead letter that a drain has moved is known by the id of its `Original`, so the two count as one.
 
@@ -22,6 +22,7 @@ import trio
 
 from trmq import message as names
 from trmq.client.core.broker_groups import GroupAddresses
+from trmq.client.core.calls import PassedOver
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
 from trmq.client.fetch.pull_source import plain_pull, read_at
@@ -29,8 +30,9 @@ from trmq.client.send.sender import Sender
 from trmq.client.values.messages import Message, Received, SendStatus, StoredInRetryTopic
 from trmq.client.values.retry import BROKER_ADDS
 from trmq.errors import CorruptRecord, MessageIllegal, RemoteRefused, RouteNotFound, SendFailed, TrmqError
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, StoredMessage, encode_properties
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX, MessageQueue, encode_properties
 from trmq.wire.codes import RequestCode, ResponseCode, usual_code
+from trmq.wire.dead_letter import Original, resend_topics
 from trmq.wire.fate import FOR_POPS
 from trmq.wire.names import INNER_PRODUCER_GROUP
 from trmq.wire.pop import RETRY_V2, real_topic
@@ -67,48 +69,11 @@ NOT_RESENT = frozenset(
 """The properties that a copy does not get. They are from earlier deliveries, and would delay the copy or make it a dead letter at once."""
 
 
-class Original(NamedTuple):
-    """Identifies a dead letter, also after a drain has moved it to another broker group.
-
-    `id` is its offset message id before any drain. `resent_to` is the topic that had its resent copy at the last move, or "".
-    """
-
-    id: str
-    resent_to: str = ""
-
-    @classmethod
-    def of(cls, properties: Mapping[str, str], born_ms: int, own_id: str) -> Original:
-        """Read the `Original` from a dead letter's properties. A dead letter that was never moved is its own original, with `own_id`.
-
-        Another tool may send a moved dead letter again with all its properties. If that message becomes a dead letter too, its born time
-        differs from that in the property, and the property is ignored.
-        """
-        born, *rest = properties.get(names.DEAD_LETTER_ORIGINAL, "").split(":", 2)
-        return cls(*rest) if rest and born == str(born_ms) else cls(own_id)
-
-    def encode(self, born_ms: int) -> str:
-        """Return the value of the property DEAD_LETTER_ORIGINAL, which `of` reads."""
-        return f"{born_ms}:{self.id}:{self.resent_to}"
-
-    def is_resent_as(self, message: Received | StoredMessage) -> bool:
-        """Whether `message` is a resent copy of this dead letter."""
-        return message.properties.get(names.DEAD_LETTER_ID) == self.id
-
-
 class _EarlierCopy(NamedTuple):
     """The topic in which a search has found a copy of a dead letter. `doubt` says why it may have missed one."""
 
     topic: str | None = None
     doubt: str = ""
-
-
-def resend_topics(group: str, origin: str) -> dict[str, str]:
-    """Return the topics that may have the resent copy of a dead letter. Each maps to the topic whose route names the brokers to ask.
-
-    The retry topic for pops may have no route yet, so it uses the route of the group's retry topic.
-    """
-    retries = RETRY_PREFIX + group
-    return {retries: retries, real_topic(origin, group, RETRY_V2): retries, origin: origin}
 
 
 def _original(letter: Received) -> Original:
@@ -263,6 +228,10 @@ class DeadLetters:
         """
         try:
             letters = await read_at(self._instance, queue, DeadLetter, offset, page_end - offset)
+        except PassedOver as passed:
+            if passed.next_offset <= offset:
+                raise
+            return passed.next_offset
         except RemoteRefused as error:
             if error.code != ResponseCode.PULL_OFFSET_MOVED:
                 raise
@@ -375,7 +344,9 @@ class DeadLetters:
         after = letter if _precedes_its_copies(letter) else None
         for topic, route_of in resend_topics(self._group, origin).items():
             with suppress(RouteNotFound):
-                if await lookups.has(letter.message_id, original.is_resent_as, topic, await lookups.route(route_of), after=after):
+                if await lookups.has(
+                    letter.message_id, lambda one: original.is_resent_as(one.properties), topic, await lookups.route(route_of), after=after
+                ):
                     return _EarlierCopy(topic)
         try:
             route = await lookups.route(letter.queue.topic)

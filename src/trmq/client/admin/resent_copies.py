@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from trmq.client.core.calls import PassedOver
 from trmq.client.core.instance import Instance
 from trmq.client.fetch.pull_source import plain_pull, read_at
 from trmq.client.values.messages import Received
@@ -45,6 +46,10 @@ class ResentCopies:
         if end - offset > MANY:
             logger.warning(SLOW, end - offset, queue.topic)
         while offset < end:
-            page = await read_at(self._instance, queue, Received, offset, min(PAGE, end - offset))
+            try:
+                page = await read_at(self._instance, queue, Received, offset, min(PAGE, end - offset))
+            except PassedOver as passed:
+                offset = max(offset + 1, passed.next_offset)
+                continue
             self._found.update((queue, id) for message in page if (id := message.properties.get(DEAD_LETTER_ID)))
             offset = page[-1].offset + 1 if page else offset + 1  # a damaged record

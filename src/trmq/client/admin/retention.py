@@ -8,7 +8,7 @@ from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import ask_together
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.wire.codes import RequestCode, is_unknown_request
-from trmq.wire.retention import PurgeTopicResponse
+from trmq.wire.retention import EndSubscriptionResponse, PurgeTopicResponse
 
 from .results import QueueStats
 
@@ -37,6 +37,22 @@ async def purge(instance: Instance, topic: str, masters: Mapping[str, str]) -> i
         messages += answer.header(PurgeTopicResponse).messages
         done.append(name)
     return messages
+
+
+async def end_subscription(instance: Instance, group: str, topic: str, masters: Mapping[str, str]) -> bool:
+    """Remove the group from the topic in each broker group. Returns whether any of them knew it there."""
+    known = False
+    for name, address in sorted(masters.items()):
+        fields = {"consumerGroup": group, "topic": topic}
+        try:
+            answer = await instance.ask(address, RequestCode.TRMQ_END_SUBSCRIPTION, fields, timeout=PURGE_S)
+        except RemoteRefused as error:
+            if not is_unknown_request(error.code, error.remark):
+                raise
+            problem = f"broker group {name} runs Apache RocketMQ or an older trmq, which keeps no message for a consumer group"
+            raise RemoteRefused(error.code, f"{problem}: nothing needs to be released there") from None
+        known |= answer.header(EndSubscriptionResponse).has_subscribed
+    return known
 
 
 async def count_before(instance: Instance, queues: Sequence[QueueStats], ms: int, master: str | None = None) -> int:

@@ -10,6 +10,7 @@ from trmq.host import Address, Buffer, address_text
 from trmq.remoting import RemotingClient, parse_address
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.headers.pull import PullMessageResponse
 from trmq.wire.signature import referral
 
 from .unsupported import unsupported
@@ -17,6 +18,14 @@ from .unsupported import unsupported
 API_TIMEOUT = client_times.TIMEOUT_S
 SOON = 1.0
 """The time limit of a request that is not worth a longer wait."""
+
+
+class PassedOver(RemoteRefused):
+    """A pull has found only offsets without a message, such as those of resent dead letters. The queue goes on at `next_offset`."""
+
+    def __init__(self, answer: Command) -> None:
+        super().__init__(answer.code, answer.remark)
+        self.next_offset = answer.header(PullMessageResponse).next_begin_offset
 
 
 async def call(
@@ -32,6 +41,8 @@ async def call(
     if answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
         raise unsupported(address if isinstance(address, str) else address_text(*address), code, answer)
     if answer.code != 0:
+        if answer.code == ResponseCode.PULL_RETRY_IMMEDIATELY and "nextBeginOffset" in answer.ext:
+            raise PassedOver(answer)
         raise RemoteRefused(answer.code, answer.remark)
     return answer
 

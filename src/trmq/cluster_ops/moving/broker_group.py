@@ -19,6 +19,7 @@ from trmq.client.admin import Admin
 from trmq.client.admin.key_query import UNCUT, KeyQuery
 from trmq.client.admin.tables import FEW_TOPICS, TABLE_S, BrokerTables, Connections, TopicChange, is_users_topic
 from trmq.client.core.broker_groups import GroupAddresses
+from trmq.client.core.calls import PassedOver
 from trmq.client.core.parallel import ask_together
 from trmq.client.core.routes import MASTER
 from trmq.client.fetch.pull_source import plain_pull
@@ -298,7 +299,7 @@ class BrokerGroup:
     async def records(self, topic: str, queue_id: int, offset: int, count: int = PAGE) -> tuple[list[StoredMessage], int]:
         """Read up to `count` records from `offset` on, as they are stored. Returns them, and the offset at which to go on.
 
-        If the record at `offset` has expired, it returns no records and the queue's first offset. It adds READ to a topic without it.
+        If the record at `offset` has expired, it returns no records and a later offset. It adds READ to a topic without it.
         """
         if topic not in self.topics:
             return await self._records_by_units(topic, queue_id, offset, count)
@@ -307,6 +308,8 @@ class BrokerGroup:
         try:
             answer = await self.ask(RequestCode.PULL_MESSAGE, plain_pull(MessageQueue(topic, self.name, queue_id), offset, count))
         except RemoteRefused as error:
+            if isinstance(error, PassedOver) and error.next_offset > offset:
+                return [], error.next_offset
             if error.code not in (ResponseCode.PULL_OFFSET_MOVED, ResponseCode.PULL_RETRY_IMMEDIATELY):
                 raise
             if (first := (await self.span(topic, queue_id)).start) <= offset:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from trmq.client.admin.dead_letters import Original, resend_topics
 from trmq.client.admin.tables import definition
 from trmq.client.core.parallel import ask_together
 from trmq.message import (
@@ -23,6 +22,7 @@ from trmq.message import (
     message_id,
 )
 from trmq.wire.bodies.group import SubscriptionGroupConfig
+from trmq.wire.dead_letter import Original, resend_topics
 
 from .broker_group import BrokerGroup, Spans
 from .copies import Move, copy_once, place_of
@@ -60,7 +60,7 @@ async def _with_resend(source: BrokerGroup, letter: StoredMessage, original: Ori
     if not original.resent_to and (origin := letter.properties.get(RETRY_TOPIC)):
         key = letter.properties.get(UNIQ_KEY, original.id)
         for topic in resend_topics(letter.topic.removeprefix(DLQ_PREFIX), origin):
-            if topic in source.topics and await source.has_record(topic, key, original.is_resent_as):
+            if topic in source.topics and await source.has_record(topic, key, lambda copy: original.is_resent_as(copy.properties)):
                 return original._replace(resent_to=topic)
     return original
 

@@ -1,22 +1,23 @@
-"""A broker's nearly full disk, and what its retention has deleted too early."""
+"""A broker's nearly full disk, and the consumer groups and topics that will fill it."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
 
 from trmq.common.plain_text import amount
+from trmq.wire.retention import Holder
 
 HOLDERS_NAMED = 3
 NEAR_PERCENT = 5
 """A disk is a problem from this many percent below the limit at which the broker deletes unexpired files or refuses sends."""
 DEFAULT_LIMITS = {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85"}
 """Apache 4.9 has these only as properties of its JVM, and does not report them."""
+FREEABLE = "trmqFreeableRatio"
 
 
 def disk_problem(runtime: Mapping[str, str], config: Mapping[str, str]) -> str:
-    """Describe a nearly full disk in one sentence, from keys that Apache's broker has too.
+    """Describe a nearly full disk in one sentence. Finished messages do not count, if the broker deletes only these when it needs room.
 
     The result is empty if the disk has room, or if the broker has not told its use or its configuration.
     """
@@ -24,32 +25,29 @@ def disk_problem(runtime: Mapping[str, str], config: Mapping[str, str]) -> str:
         return ""
     with suppress(KeyError, ValueError):
         used = 100 * float(runtime["commitLogDiskRatio"])
-        limits = {"diskSpaceWarningLevelRatio": "sends are refused"}
-        if config.get("cleanFileForciblyEnable") != "false":
-            limits["diskSpaceCleanForciblyRatio"] = "a master deletes messages before they expire"
-        limit, key = min((float(config.get(key, DEFAULT_LIMITS[key])), key) for key in limits)
-        if used > limit - NEAR_PERCENT:
-            return f"its disk is {used:.0f}% full, and above {limit:g}% ({key}) {limits[key]}: free some space{_holders(runtime)}"
+        limits = {key: float(config.get(key, default)) for key, default in DEFAULT_LIMITS.items()}
+        if config.get("cleanFileForciblyEnable") == "false":
+            del limits["diskSpaceCleanForciblyRatio"]
+        key = min(limits, key=limits.__getitem__)
+        if used - 100 * float(runtime.get(FREEABLE, 0)) <= limits[key] - NEAR_PERCENT:
+            return ""
+        effect = "sends are refused"
+        if FREEABLE in runtime:
+            key = "diskSpaceWarningLevelRatio"
+        elif key == "diskSpaceCleanForciblyRatio":
+            effect = "a master deletes messages before they expire, read or not"
+        return f"its disk is {used:.0f}% full, and above {limits[key]:g}% ({key}) {effect}: free some space"
     return ""
 
 
-def _holders(runtime: Mapping[str, str]) -> str:
-    """The topics and groups that keep the most expired files, as the end of a sentence."""
-    named = []
+def holder_warnings(runtime: Mapping[str, str]) -> list[str]:
+    """One sentence for each of the consumer groups and topics that keep the most of a master's log."""
+    warnings = []
     for entry in filter(None, runtime.get("trmqRetentionHeld", "").split(",")[:HOLDERS_NAMED]):
-        holder, _, size = entry.rpartition(":")
-        topic, _, group = holder.partition("@")
-        named.append(
-            f"{amount(int(size))} "
-            + (f"until group {group} has read topic {topic}" if group else f"for the retention time of topic {topic}")
-        )
-    return f"; it keeps expired files: {', '.join(named)}" if named else ""
-
-
-def describe_deletions(runtime: Mapping[str, str]) -> dict[str, Any]:
-    """A member's key `deletions`, if retention has deleted unexpired or unread messages since its start."""
-    if "trmqDeletions" not in runtime:
-        return {}
-    count = int(runtime["trmqDeletions"])
-    last_ms = int(runtime["trmqLastDeletionTimestamp"])
-    return {"deletions": {"count": count, "last_ms": last_ms, "last": runtime["trmqLastDeletion"]}}
+        names, _, size = entry.rpartition(":")
+        topic, _, group = names.partition("@")
+        holder = Holder(topic, group)
+        if size.isdecimal() and FREEABLE in runtime:
+            kept = f"that keeps {amount(int(size))} of the log, and sends are refused when the disk is full"
+            warnings.append(f"{holder}; {kept}: {holder.remedy()}")
+    return warnings

@@ -18,7 +18,7 @@ from trmq.wire.signature import AWAITS_USERS
 from trmq.wire.transaction import UNDECIDED_FIELD
 
 from .damage import damage_problems, describe_damage, repair_warnings
-from .disks import describe_deletions, disk_problem
+from .disks import disk_problem, holder_warnings
 from .elections import controller_problems, describe_controller
 from .fitness import fitness_problems
 from .reports import BrokerReport, is_read_only, refused_by_all
@@ -64,6 +64,9 @@ def describe(
         if of_sites := sites.describe(troubles + _room_problems(sites.standbys)):
             group["sites"] = of_sites
             reported += of_sites["warnings"]
+        if held := [warning for report in sites.main if is_master(report) for warning in holder_warnings(report.runtime)]:
+            group["retention_warnings"] = held
+            reported += held
         if warnings := reported + repair_warnings(described) + setup_warnings(mine):
             group["warnings"] = warnings
         controller = (controllers or {}).get(name)
@@ -130,7 +133,6 @@ def describe_member(report: BrokerReport, end: int | None, now: int) -> dict[str
         "refused": int(report.runtime.get("haRefused") or 0) if is_master(report) else None,
         "last_refusal": report.runtime.get("haProblem", "") if is_master(report) else "",
         **({"clock_skew_ms": int(report.runtime["trmqClockSkewMs"])} if "trmqClockSkewMs" in report.runtime else {}),
-        **describe_deletions(report.runtime),
         **describe_damage(report.runtime),
     }
 

@@ -22,7 +22,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.report import BrokerStatsData
 from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request, usual_code
 from trmq.wire.names import is_system_group
-from trmq.wire.retention import NO_RULE, RetentionRule
+from trmq.wire.retention import NO_RULE, Holder, RetentionRule
 from trmq.wire.topic_numbers import TopicNumbers, TopicNumbersPage
 
 from .reports import is_denial
@@ -109,7 +109,10 @@ def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
         "out_per_s": numbers.out_per_s,
         "groups": numbers.groups,
         "retention": RetentionRule(numbers.keep_hours, tuple(numbers.until_read)),
-        "held": [{"broker": group, "group": name, "bytes": size} for name, size in numbers.held_bytes.items()],
+        "held": [
+            {"broker": group, "group": name, "bytes": size, "remedy": Holder(topic, name).remedy()}
+            for name, size in numbers.held_bytes.items()
+        ],
         "unknown": damaged if numbers.unreadable_queues else "",
     }
 

@@ -3,7 +3,10 @@
 A segment expires when the first message of the next segment is older than `reserve_ms`. Apache uses the file's modification time, so
 copying a store resets its age (ref:store#S23). The last segment is never deleted. Disk usage has three levels. Above `disk_max_ratio`,
 expired segments are deleted at any hour. Above `disk_force_ratio`, the oldest are deleted even if they have not expired (`clean_forcibly`).
-Above `disk_warn_ratio`, puts are refused as well. Halfway from there to a full disk, a slave stops copying.
+Above `disk_warn_ratio`, new sends are refused as well. A quarter of the way from there to a full disk, waiting messages are no longer
+delivered, and halfway a slave stops copying. The rest is for acks, commits and deletions.
+
+A broker keeps each segment with a message that it still owes, at any age and on any disk (`RetentionPolicy`).
 
 Source: `CleanCommitLogService`; ref:store#8. Upholds P-CLEAN-1, P-CLEAN-2.
 """
@@ -40,18 +43,23 @@ class DiskVerdict:
     """Why puts must be refused, None if they need not."""
 
 
-def pressure(config: StoreConfig, usage: float, total: int = 1 << 62) -> DiskVerdict:
-    """Decide how to react to a disk of `total` bytes with this `usage` (0 to 1)."""
+def pressure(config: StoreConfig, usage: float, total: int = 1 << 62, why_kept: str = "") -> DiskVerdict:
+    """Decide how to react to a disk of `total` bytes with this `usage` (0 to 1). `why_kept` says what keeps the oldest segment."""
     refuse = None
     if usage > config.disk_warn_ratio:
         limit = f"{config.disk_warn_ratio:.0%} (diskSpaceWarningLevelRatio)"
-        remedy = too_small(total, config.segment_size) or "free some space"
+        remedy = too_small(total, config.segment_size) or (f"{why_kept}; or free some space" if why_kept else "free some space")
         refuse = f"the disk is {usage:.0%} full, sends are refused above {limit}; {remedy}"
     if usage > min(config.disk_force_ratio, config.disk_warn_ratio):
         return DiskVerdict(Pressure.FORCE if config.clean_forcibly else Pressure.EXPIRED, refuse)
     if usage > config.disk_max_ratio:
         return DiskVerdict(Pressure.EXPIRED, refuse)
     return DiskVerdict(Pressure.NONE, refuse)
+
+
+def may_deliver(config: StoreConfig, usage: float) -> bool:
+    """Whether the disk has room for the copies that deliver waiting messages. Their originals can be deleted only after that."""
+    return usage <= config.disk_warn_ratio + (1 - config.disk_warn_ratio) / 4
 
 
 def copying_stops(config: StoreConfig, usage: float) -> str | None:
@@ -64,7 +72,7 @@ def copying_stops(config: StoreConfig, usage: float) -> str | None:
         return None
     return (
         f"this slave has stopped copying, because its disk is more than {limit:.0%} full and it deletes only what its master has deleted: "
-        "free some space, or lower fileReservedTime on the master"
+        "free some space, or let the consumers catch up"
     )
 
 
@@ -97,13 +105,6 @@ def too_small(total: int, segment_size: int) -> str:
         f"the disk's {total >> 20} MiB are too few for retention, which deletes segments of {segment_size >> 20} MiB: move the data "
         f"directory to a larger disk, or start with an empty data directory and mappedFileSizeCommitLog={fitting}"
     )
-
-
-def deletable(config: StoreConfig, ages_ms: Sequence[int | None], level: Pressure) -> int:
-    """How many of the oldest segments to delete. `ages_ms` has the ages of all but the last segment, oldest first, None if unknown."""
-    if level is Pressure.FORCE:
-        return min(len(ages_ms), config.delete_batch_max)
-    return count_expired(config, ages_ms[: config.delete_batch_max])
 
 
 def count_expired(config: StoreConfig, ages_ms: Sequence[int | None]) -> int:

@@ -30,6 +30,7 @@ from trmq.errors import StoreMismatch, Unreadable
 from trmq.host import Buffer, Disk, File
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import CHUNK_UNITS, UNIT, UNIT_SIZE, CorruptIndex, FileCache, UnitCounter, first_true, valid_prefix
+from trmq.log.carried.queue import CarriedQueue
 from trmq.log.consumequeue.queue_ledger import Key, QueueRow
 from trmq.log.consumequeue.unit_checks import BLOCK_BYTES, BLOCK_UNITS, UnitChecks
 
@@ -70,6 +71,8 @@ class QueueIndex:
     That is below `min_offset` if the records below log offset `hidden_below` are hidden from consumers. Their units stay, because a
     truncation may need them again. These offsets decrease only in `truncate` and when the topic is created again.
 
+    Messages that were carried forward from deleted log files come before the units. Only then `min_offset` is below `stored_from`.
+
     `end_phy` is the log offset at which the last indexed record ends (exclusive). No unit points below `corrected_phy`. `on_dirty` is
     called when the queue needs a write-back.
 
@@ -91,6 +94,8 @@ class QueueIndex:
         self.checks = UnitChecks(disk, folder, units_per_file)
         self.keeper: Keeper | None = None
         """Set once the queue is open. Until then, reads are not checked."""
+        self.carried: CarriedQueue | None = None
+        """Change it with `show_carried`."""
         self.begin_phy = 0
         """The log offset of unit 0, or 0 if it is unknown."""
         self.changes = 0
@@ -195,6 +200,7 @@ class QueueIndex:
         self._tail.clear()
         self._fill_from = fill_from if fill_from < queue_offset else None
         self._base = self.stored_from = self.min_offset = self.max_offset = queue_offset
+        self.show_carried(self.carried)
 
     def replace_from(self, queue_offset: int, units: bytes) -> None:
         """Let the queue end with these units, in place of those from `queue_offset` on. It reads nothing."""
@@ -210,11 +216,11 @@ class QueueIndex:
     # --- read
 
     def units(self, offset: int, count: int) -> Buffer:
-        """The raw units [offset, offset + count), as far as they exist in [stored_from, max_offset). Damaged ones are repaired
-        first. Use at once: the bytes may be a view of the file."""
+        """The raw units [offset, offset + count), as far as they are carried or exist in [stored_from, max_offset). Damaged ones
+        are repaired first. Use at once: the bytes may be a view of the file."""
         end = min(offset + count, self.max_offset)
         if offset < self.stored_from or offset >= end:
-            return b""
+            return b"" if self.carried is None else self._carried_units(self.carried, offset, end)
         base = self._base
         if offset >= base:
             return bytes(self._tail[(offset - base) * UNIT_SIZE : (end - base) * UNIT_SIZE])
@@ -231,6 +237,12 @@ class QueueIndex:
         if end > base:
             parts.append(self._tail[: (end - base) * UNIT_SIZE])
         return b"".join(parts)
+
+    def _carried_units(self, carried: CarriedQueue, offset: int, end: int) -> bytes:
+        """The units [offset, end), of which the first lies below `stored_from`."""
+        border = min(end, self.stored_from)
+        units = carried.units(offset, border)
+        return units + bytes(self.units(border, end - border)) if units and border < end else units
 
     def _from_file(self, start: int, offset: int, stop: int) -> Buffer:
         """The units [offset, stop) of the file that begins at `start`. It reads whole blocks, and checks them."""
@@ -258,7 +270,7 @@ class QueueIndex:
         return bytes(self._tail[at : at + count * UNIT_SIZE]) if at >= 0 and offset >= self.min_offset else b""
 
     def unit(self, offset: int) -> tuple[int, int, int] | None:
-        """(phy_offset, size, tags_code) of one unit, or None outside [stored_from, max_offset). Raises `Unreadable`."""
+        """(phy_offset, size, tags_code) of one unit, or None if `units` has none there. Raises `Unreadable`."""
         raw = self.units(offset, 1)
         if raw[8:12] == bytes(4):
             raise LostUnit(self.folder, offset)
@@ -502,7 +514,7 @@ class QueueIndex:
         its numbering and its last file."""
         if min_phy > self.corrected_phy:
             self.stored_from = self._search(self.stored_from, min_phy)
-            self.min_offset = max(self.min_offset, self.stored_from)
+            self.show_carried(self.carried)
             self.corrected_phy = min_phy
         while len(self._starts) > 1 and self._starts[1] <= self.stored_from:
             self.changes += 1
@@ -518,12 +530,22 @@ class QueueIndex:
         This also holds for such records that are appended later. It changes no file, and never lowers `min_offset`.
         """
         if phy > self.hidden_below:
-            first = self.max_offset if self.end_phy <= phy else self.min_offset
+            first = self.max_offset if self.end_phy <= phy else max(self.min_offset, self.stored_from)
             self.min_offset = self._search(first, phy)
         self.hidden_below = phy
+        self.show_carried(self.carried)
+
+    def show_carried(self, carried: CarriedQueue | None) -> None:
+        """Let the queue begin with those of these messages that are not hidden, and that it has no units of."""
+        self.carried = carried
+        first = self.stored_from if carried is None else carried.offset_from_phy(self.hidden_below, self.stored_from)
+        self.min_offset = first if first < self.stored_from else max(self.min_offset, self.stored_from)
 
     def find(self, phy: int) -> int:
-        """The queue offset of the first unit that points at or after log offset `phy`, or `max_offset` if there is none."""
+        """The queue offset of the first unit that points at or after log offset `phy`, or `max_offset` if there is none.
+
+        Carried messages do not count.
+        """
         return self._search(self._base if self._only_in_tail(phy) else self.stored_from, phy)
 
     def _search(self, low: int, phy: int) -> int:
@@ -582,6 +604,7 @@ class QueueIndex:
         self._fill_from = queue_offset // self._per_file * self._per_file
         self._fill_alone = True
         self._on_dirty(self)
+        self.show_carried(self.carried)
 
     # --- recovery
 

@@ -15,6 +15,7 @@ from itertools import chain, count
 from trmq.errors import ConfigError, DiskFull
 from trmq.host import Disk
 from trmq.log.base.index_files import OPEN_FILES_MAX, UNIT, UNIT_SIZE, CorruptIndex, FileCache, ToSync, UnitCounter, valid_prefix
+from trmq.log.carried.queue import CarriedQueue
 from trmq.log.consumequeue.queue_ends import Ends
 from trmq.log.consumequeue.queue_index import UNITS_PER_FILE, QueueIndex
 from trmq.log.consumequeue.queue_ledger import ROWS_A_STEP, IndexSpans, QueueLedger, QueueRow
@@ -66,6 +67,7 @@ class QueueIndexSet:
         """The log's start. A queue drops the units below it when it is opened. An open queue needs `correct_min`."""
         self.hidden_below: Callable[[str], int] = lambda topic: 0
         """The log offset below which a topic's messages are hidden. When it changes, an open queue needs `hide`."""
+        self._carried: dict[tuple[str, int], CarriedQueue] = {}
         self.check_end: Callable[[QueueIndex, str, int], None] | None = None
         """Checks a queue when it is opened, if it has no row in the ledger: see `end_check`."""
         self.closed_below = 1 << 63
@@ -129,6 +131,7 @@ class QueueIndexSet:
     def _admit(self, queue: QueueIndex) -> None:
         """Let a closed queue be open."""
         queue.keeper = self
+        queue.show_carried(self._carried.get(queue.key))
         self._closed.pop(queue.key, None)
         self._half_open.pop(queue.key, None)
         self._expected.pop(queue.key, None)
@@ -219,6 +222,7 @@ class QueueIndexSet:
         if queue is None:
             queue = self._open[topic, queue_id] = self._make(topic, queue_id)
             queue.keeper = self
+            queue.carried = self._carried.get(queue.key)
             queue.hide_below(self.hidden_below(topic))
         return queue
 
@@ -324,6 +328,10 @@ class QueueIndexSet:
         """Every known (topic, queue id), sorted."""
         return sorted([*self._closed, *self._open])
 
+    def unsorted_keys(self) -> list[tuple[str, int]]:
+        """Like `keys`, and quick enough for one step even with 100,000 queues."""
+        return [*self._closed, *self._open]
+
     def topics(self) -> set[str]:
         """The topics that have queues."""
         return {topic for topic, _ in chain(self._closed, self._open)}
@@ -395,6 +403,16 @@ class QueueIndexSet:
         if (queue := self._open.get((topic, queue_id))) is not None:
             queue.hidden_below = self.hidden_below(topic)
             queue.min_offset = queue.find(max(self.min_phy, queue.hidden_below))
+            queue.show_carried(queue.carried)
+
+    def show_carried(self, key: tuple[str, int], carried: CarriedQueue | None) -> None:
+        """Let a queue begin with these carried messages. A closed queue does so when it is opened."""
+        if carried is None:
+            self._carried.pop(key, None)
+        else:
+            self._carried[key] = carried
+        if (queue := self._open.get(key)) is not None:
+            queue.show_carried(carried)
 
     def end_phy(self) -> int:
         """The end (exclusive) of the last record that any queue points to. Opens every queue."""

@@ -18,6 +18,7 @@ from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.placeholder import GivenUp
 from trmq.log.base.results import Pull, PullStatus
+from trmq.log.carried.table import CarriedTable
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.consumequeue.queue_index import LostUnit, QueueIndex
 from trmq.message import INNER_BATCH, TAGS, decode_properties, tags_code
@@ -36,7 +37,8 @@ BYTES_A_MESSAGE = 256
 class Unpacker:
     """Serves the pulls of one store that meet inner batches, and keeps the last decoded batches."""
 
-    def __init__(self, log: CommitLog) -> None:
+    def __init__(self, log: CommitLog, carried: CarriedTable) -> None:
+        self._carried = carried
         self._log = log
         self.decoded = 0
         """The work for all batches so far, in bytes."""
@@ -109,12 +111,14 @@ class Unpacker:
         """
         if not size:
             raise LostUnit(index.folder, offset)
-        if phy < self._log.min_phy:
+        if phy < self._log.min_phy and self._carried.record(phy, size) is None:
             return None, 1
         if code != INNER_TAGS:
             unwanted = wanted is not None and wanted.codes is not None and code not in wanted.codes
             return None if unwanted else self._bytes(phy, size), 1
-        head = bytes(self._log.read(phy, HEAD_V4.size) or b"").ljust(HEAD_V4.size)  # unchecked: each branch below checks the record
+        # Unchecked: each branch below checks the record.
+        front = self._log.read(phy, HEAD_V4.size) if phy >= self._log.min_phy else self._bytes(phy, size)[: HEAD_V4.size]
+        head = bytes(front or b"").ljust(HEAD_V4.size)
         if whole and HEAD_V4.unpack_from(head)[5] == offset:
             record = self._bytes(phy, size)
             count = inner_count(INNER_BATCH, offset, properties_of([record])[0])
@@ -128,6 +132,8 @@ class Unpacker:
     def _bytes(self, phy: int, size: int) -> memoryview:
         """Return the record at this log offset. Raises `Damaged`, and `CorruptRecord` if the log has no such record."""
         log = self._log
+        if phy < log.min_phy and (carried := self._carried.record(phy, size)) is not None:
+            return carried
         return log.blocks.records([phy], [size], size, log.max_phy)[0]
 
     def _decode(self, head: bytes, phy: int, size: int) -> InnerBatch | None:

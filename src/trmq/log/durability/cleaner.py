@@ -1,10 +1,11 @@
 """Applies retention: a background task of the store removes old segments, then their index entries.
 
 In this file, a *round* is one pass of the cleaner. `base.retention` and `base.clock` decide which segments have expired. The broker's
-`RetentionPolicy` may keep segments longer. Each round also decides whether the disk is too full for puts.
+`RetentionPolicy` may keep segments longer. Each round also decides whether the disk is too full for puts. A round comes every
+`clean_interval_s`, and sooner if the log grows towards the disk's limits.
 
 **A message ages only while the broker runs**, or follows a master, because after a reboot only the wall clock could measure the stop.
-So a log holds at most the messages of `fileReservedTime` of running time, however often and long its broker was stopped.
+So a finished message stays for `fileReservedTime` of running time, however often and long its broker was stopped.
 
 Source: `CleanCommitLogService`, `CleanConsumeQueueService`; ref:store#8. Upholds P-CLEAN-1 to P-CLEAN-4.
 """
@@ -19,13 +20,13 @@ from math import inf
 
 import trio
 
-from trmq.errors import ConfigError, DiskFull
+from trmq.errors import ConfigError, DiskFull, OffsetOutOfRange
 from trmq.host import Disk, Host
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, deletable, pressure
+from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, may_deliver, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.log.consumequeue.queue_starts import Starts, encode_starts, read_starts, remove_other_starts, starts_path
@@ -34,22 +35,32 @@ from trmq.log.durability.durability import Durability
 from trmq.log.durability.retention_policy import RetentionPolicy
 from trmq.runtime.durable_file import replace_file, sync_name
 from trmq.runtime.signals import paced
+from trmq.runtime.watermark import Watermark
 
 NOTE_S = 600.0
 """Seconds between two saves of the group's clock. A crash makes messages younger by at most this time."""
 UNINDEXED_BYTES_MAX = 1 << 30
 """Puts are refused when the indexes of this much log are in memory only. The indexes may be on another, full disk."""
+GROWTH_MIN = 0.005
+"""The share of the disk by which the log must grow at least to start a round early."""
+AGAIN_S = 1.0
+AGAIN_SHARE = 0.1
+"""While the disk stays too full, a round follows after `AGAIN_S`, but the rounds take at most this share of the time."""
+UNSEEN_S = 35.0
+"""Btrfs shows the space of a deleted file only after its next commit, which comes every 30 s."""
 
 
 class Cleaner:
     """Applies retention to one open store. Only one round runs at a time, and it removes segments from the oldest on."""
 
-    def __init__(self, host: Host, durability: Durability, clock_file: ClockFile) -> None:
+    def __init__(self, host: Host, durability: Durability, clock_file: ClockFile, written: Watermark) -> None:
         self.policy = RetentionPolicy()
         """A broker replaces it with its own before the first round."""
         self.rounds = 0
         self.level = Pressure.NONE
         """How full the disk was in the last round."""
+        self.refuses_for_others = False
+        """Puts are refused for the policy's reason, and not for this disk."""
         self.unindexed: tuple[int, str] | None = None
         """Set while the indexes have no disk space: the log offset below which they are durable, and the error text."""
         self.on_round: Callable[[], None] = lambda: None
@@ -61,22 +72,55 @@ class Cleaner:
         self._clock_file = clock_file
         self._clock = clock_file.clock
         self._noted_s = -inf
+        self._written = written
+        self._pause = trio.CancelScope()
+        self._asked_below = 0
+        self._unseen: list[float] = []
+        """When the segments were removed whose space the file system has not shown as free."""
 
     async def run(self) -> None:
         """Run a round every `clean_interval_s`, until cancelled. Also remove the files of deleted topics, and save the clock."""
         while True:
+            began = trio.current_time()
+            self._pause = trio.CancelScope()
             with suppress(DiskFull, ConfigError):  # no space, descriptor or permission: the next round tries again
                 self.on_round()
                 await self.clear_removed()
             await self.policy.before_round()
+            gone = 0
             with suppress(DiskFull):  # on some file systems even an overwrite needs space: the next round tries again
-                await self.expire()
+                gone = await self.expire()
             with suppress(DiskFull):
                 await self.policy.after_round()
             if trio.current_time() >= self._noted_s + NOTE_S:
                 with suppress(DiskFull):
                     await self.note_clock()
-            await trio.sleep(self._store.config.clean_interval_s)
+            with self._pause:
+                await self._wait(trio.current_time() - began, gone)
+
+    def wake(self) -> None:
+        """Start the next periodic round without a pause."""
+        self._pause.cancel()
+
+    def free_below(self, end: int) -> None:
+        """Remove the segments below this log offset in the next round, as on a full disk. A slave with a fuller disk needs that."""
+        if end > self._store.min_phy:
+            self._asked_below = max(self._asked_below, end)
+            self.wake()
+
+    async def _wait(self, took_s: float, gone: int) -> None:
+        """Pause after a round that took `took_s`, and has removed `gone` segments."""
+        config = self._store.config
+        pause_s = config.clean_interval_s
+        if self.level is Pressure.FORCE or not self._store.writable:
+            pause_s = 0 if gone >= config.delete_batch_max else min(pause_s, max(AGAIN_S, took_s / AGAIN_SHARE))
+        total, _ = self._host.disk.space(config.commit_log_path)
+        with trio.move_on_after(pause_s), suppress(OffsetOutOfRange):  # a truncation ends the wait for the log
+            if not total or not (self._store.writable or self._store.follows):
+                await trio.sleep_forever()
+            # The indexes grow too, so the log gets only half of the way to the limit.
+            left = min(config.disk_force_ratio, config.disk_warn_ratio) - self._host.disk.usage(config.commit_log_path)
+            await self._written.reach(self._written.value + max(1, round(total * max(GROWTH_MIN, left / 2))))
 
     async def clear_removed(self) -> None:
         """Remove the files of deleted topics, with pauses, because there may be thousands."""
@@ -106,12 +150,6 @@ class Cleaner:
         """
         return await self.clean(None, due=any_hour or self._is_hour(self._host.wall_ms()))
 
-    async def expired_end(self) -> int:
-        """The log offset up to which the segments are older than the store's `reserve_ms`, even if a topic's retention holds them."""
-        store = self._store
-        ages = await self.segment_ages()
-        return store.min_phy + count_expired(store.config, ages) * store.log.segment_size
-
     def _is_hour(self, wall_ms: int) -> bool:
         return datetime.fromtimestamp(wall_ms / 1000).hour in self._store.config.delete_when
 
@@ -124,55 +162,57 @@ class Cleaner:
         """
         is_hour = self._is_hour(now_ms or self._clock.now_ms())  # so an idle broker also notices a wall clock that was set
         async with self._cleaning:
-            return await self._clean(now_ms, at_once, is_hour if due is None else due)
+            self.rounds += 1
+            level = self._admit().level
+            self.policy.begin_round(is_filling=level is not Pressure.NONE)
+            gone = 0
+            asked = max(0, self._asked_below - self._store.min_phy) // self._store.log.segment_size
+            self._asked_below = 0
+            if at_once or asked or level is not Pressure.NONE or (is_hour if due is None else due):
+                gone = await self._clean(now_ms, at_once, asked)
+            await self.policy.end_round()
+            self._admit()
+            return gone
 
-    async def _clean(self, now_ms: int | None, at_once: bool, due: bool) -> int:
+    async def _clean(self, now_ms: int | None, at_once: bool, asked: int) -> int:
         """Plan how many segments may go, then remove them one by one. The caller holds `_cleaning`.
 
-        The plan has three numbers, each counted from the oldest segment:
+        The plan has these numbers, each counted from the oldest segment:
 
-        - `expired`: segments that are old enough, and that no topic's retention holds.
-        - `spare`: expired segments that no slave or waiting message needs. A forced round counts them only if the policy can refuse force.
-        - `count`: the most that this round removes. In a forced round (a full disk, or `at_once`), it may exceed both.
+        - `asked`: segments that a slave needs gone.
+        - `expired`: segments that are old enough.
+        - `reach`: those that this and the next rounds want to remove. For a full disk or `at_once`, these are all.
+        - `count`: the most that this round removes.
 
         Other tasks run while the round waits for the disk, so the reasons are checked again before each removal.
         """
-        self.rounds += 1
-        level = self._admit().level
-        if level is not Pressure.NONE:
-            self.policy.on_pressure()
-        if not (at_once or due or level is not Pressure.NONE):
-            return 0
+        store = self._store
+        size = store.log.segment_size
+        start = store.min_phy
         truncations = self._durability.truncations
-        forced = at_once or level is Pressure.FORCE
+        forced = at_once or self.level is Pressure.FORCE
         ages = await self.segment_ages(now_ms)
-        planned_by = self._store.config
-        expired = await self._not_held(deletable(planned_by, ages, Pressure.EXPIRED))
-        spare = 0 if forced and not (expired and self.policy.can_refuse_force) else min(expired, await self._unneeded())
-        count = deletable(planned_by, ages, Pressure.FORCE) if forced else spare
+        planned_by = store.config
+        expired = count_expired(planned_by, ages)
+        if not planned_by.clean_forcibly:
+            asked = 0  # the expired segments are all that may go
+        due = len(ages) if forced else min(max(expired, asked), len(ages), await self._unneeded())
+        reach = len(ages) if asked else due
+        count = min(due, planned_by.delete_batch_max)
         if count:
-            size = self._store.log.segment_size
             # A full disk may need only one segment, so the policy is not asked for all that force would allow.
-            wanted = count if at_once else min(count, max(expired, 1))
-            kept = await self.policy.kept_from(self._store.min_phy + wanted * size)
-            count = max(0, min(count, (kept - self._store.min_phy) // size))
+            wanted = count if at_once else min(count, max(expired, asked, 1))
+            kept = await self.policy.kept_from(store.min_phy + wanted * size)
+            count = max(0, min(count, (kept - store.min_phy) // size))
         # The log would begin above the durable flush mark. After a power cut, recovery would conclude that the first file was lost.
-        if count and self._store.min_phy + count * self._store.log.segment_size > self._durability.durable_flushed:
+        if count and store.min_phy + count * size > self._durability.durable_flushed:
             await self._durability.marks.save()
         gone = 0
-        start = self._store.min_phy
-        # Unexpired segments go only for `at_once`, or as long as the disk is too full.
-        while gone < count and (gone < expired or at_once or self._pressure().level is Pressure.FORCE):
-            # Only the full disk justifies this removal, so the policy may refuse it.
-            if gone >= spare and not at_once and not await self._still_forced():
+        # Unexpired segments go only for `at_once`, for a slave, or as long as the disk is too full.
+        while gone < count and (gone < max(expired, asked) or at_once or self._pressure().level is Pressure.FORCE):
+            if not (at_once or await self.policy.may_remove(store.log.segments[0].end, start + reach * size)):
                 break
-            if not (at_once or await self.policy.may_remove(self._store.log.segments[0].end)):
-                break
-            # A topic holds the segment by now: a retention rule has changed, or this slave became the master.
-            if gone < expired and not at_once and not await self._not_held(1):
-                break
-            by_age = gone < expired and not at_once
-            if not await self._remove_oldest(partial(self._is_still_spare, planned_by, truncations, forced=forced, by_age=by_age)):
+            if not await self._remove_oldest(partial(self._is_still_spare, planned_by, truncations, forced=forced, asks=not at_once)):
                 break
             gone += 1
         if gone:
@@ -196,20 +236,6 @@ class Cleaner:
                 await self.follow_min()
         return is_dropped
 
-    async def _not_held(self, count: int) -> int:
-        """How many of the oldest `count` segments are held by no topic's own retention rule."""
-        if not count:
-            return count
-        held_from = await self.policy.held_from()
-        return sum(segment.end <= held_from for segment in self._store.log.segments[:count])
-
-    async def _still_forced(self) -> bool:
-        """Whether a segment may go only because the disk is full.
-
-        A policy that can refuse must agree, and the disk must still be full after its answer.
-        """
-        return not self.policy.can_refuse_force or (await self.policy.may_force() and self._pressure().level is Pressure.FORCE)
-
     async def segment_ages(self, now_ms: int | None = None) -> list[int | None]:
         """Return `Store.segment_ages`, after reading the time of each segment's first record without blocking the event loop."""
         store = self._store
@@ -217,15 +243,16 @@ class Cleaner:
             await loaded(store.disk, partial(store.begun_ms, segment, 0))
         return store.segment_ages(self._clock.now_ms() if now_ms is None else now_ms)
 
-    def _is_still_spare(self, planned_by: StoreConfig, truncations: int, *, forced: bool, by_age: bool) -> bool:
+    def _is_still_spare(self, planned_by: StoreConfig, truncations: int, *, forced: bool, asks: bool) -> bool:
         """Whether the round's plan still allows the removal of the oldest segment. This check never waits.
 
         While a round waits, an operator may raise the retention or reset a group, a slave may connect, or the log may be truncated.
-        `planned_by` and `truncations` are the configuration and the number of truncations at the time of the plan.
+        `planned_by` and `truncations` are the configuration and the number of truncations at the time of the plan. `asks`: the policy has
+        a say.
         """
         if self._store.config != planned_by or self._durability.truncating or self._durability.truncations != truncations:
             return False
-        if by_age and self.policy.may_hold_more():
+        if asks and self.policy.may_keep_more():
             return False
         return forced or self.policy.needed_by_new_slaves() >= self._store.log.segments[0].end
 
@@ -244,8 +271,11 @@ class Cleaner:
         await disk.ready()
         if not is_still_spare():
             return False
+        total, free = disk.space(log.folder)
         log.drop_first()
         await disk.freed()
+        if total and disk.space(log.folder)[1] < free + log.segment_size // 4:
+            self._unseen.append(trio.current_time())
         if disk.is_folder(CHECKSUM_FOLDER):  # a start takes checksums without a segment for a lost file
             await disk.sync_directory(CHECKSUM_FOLDER)
         await disk.sync_directory(log.folder)  # one by one, so that a power cut leaves no gap
@@ -296,13 +326,23 @@ class Cleaner:
         """Refuse or allow puts by how full the disk is."""
         found = self._pressure()
         self.level = found.level
-        self._store.refuse_writes = found.refuse or self._too_much_unindexed()
+        own_refusal = found.refuse or self._too_much_unindexed()
+        self._store.refuse_writes = own_refusal or self.policy.refusal()
+        self.refuses_for_others = own_refusal is None and self._store.refuse_writes is not None
+        usage = self._host.disk.usage(self._store.config.commit_log_path)
+        self._store.may_deliver = may_deliver(self._store.config, usage) and self._too_much_unindexed() is None
         return found
 
     def _pressure(self) -> DiskVerdict:
         disk = self._host.disk
-        folder = self._store.config.commit_log_path
-        return pressure(self._store.config, disk.usage(folder), disk.space(folder)[0])
+        config = self._store.config
+        total, _ = disk.space(config.commit_log_path)
+        usage = disk.usage(config.commit_log_path)
+        self._unseen = [removed_at for removed_at in self._unseen if trio.current_time() < removed_at + UNSEEN_S]
+        # The space may never come, for example if a snapshot shares the blocks. So it counts only well below the limit for sends.
+        if self._unseen and total and usage < (config.disk_force_ratio + config.disk_warn_ratio) / 2:
+            usage -= len(self._unseen) * config.segment_size / total
+        return pressure(config, usage, total, self.policy.why_kept())
 
     def _too_much_unindexed(self) -> str | None:
         """A reason to refuse puts if the unwritten indexes could exhaust memory, now or at the next start."""
@@ -316,7 +356,7 @@ class Cleaner:
         )
 
     async def _unneeded(self) -> int:
-        """How many of the oldest segments no slave or waiting message needs (`RetentionPolicy.needs`)."""
+        """How many of the oldest segments no slave needs (`RetentionPolicy.needs`)."""
         log = self._store.log
         needed = min([log.max_phy, *[await loaded(self._host.disk, needed_from) for needed_from in self.policy.needs]])
         return sum(segment.end <= needed for segment in log.segments)

@@ -2,10 +2,9 @@
 
 A *round* here is one pass of the cleaner.
 
-A segment can be kept with three strengths:
+A segment can be kept with two strengths:
 
     needs, needed_by_new_slaves   it stays although it has expired; a full disk removes it
-    held_from                     it does not count as expired; a full disk removes it
     kept_from, may_remove         it stays even on a full disk
 
 The base class keeps nothing, so a store without a broker follows only its configuration. A broker has `broker.features.retention.policy`.
@@ -38,7 +37,7 @@ class RetentionPolicy:
 
     def __init__(self) -> None:
         self.needs: list[Callable[[], int]] = []
-        """Each returns the lowest log offset that is still needed, by slaves or by waiting messages. It may raise `WouldBlock`."""
+        """Each returns the lowest log offset that slaves still need."""
         self._slaves: Slaves | None = None
 
     @contextmanager
@@ -53,35 +52,22 @@ class RetentionPolicy:
             self.needs = [need for need in self.needs if need != slaves.needed_from]
             self._slaves = None
 
-    @property
-    def can_refuse_force(self) -> bool:
-        """Whether the cleaner must ask `may_force`. Otherwise a full disk removes segments at once, and `needs` is not read."""
-        return False
-
     async def before_round(self) -> None:
         """Called before each periodic round, and not before one that an operator starts."""
 
-    def on_pressure(self) -> None:
-        """Called when the disk is so full that expired segments are removed at any hour."""
-
-    async def held_from(self) -> int:
-        """The lowest log offset that the retention of a single topic needs. From there on, no segment counts as expired."""
-        return BEYOND_THE_LOG
+    def begin_round(self, *, is_filling: bool) -> None:
+        """Called at the start of each round. `is_filling`: the disk is so full that expired segments are removed at any hour."""
 
     async def kept_from(self, wanted: int) -> int:
         """The round wants to remove the log below `wanted`. Returns the lowest log offset that must stay even on a full disk."""
         return BEYOND_THE_LOG
 
-    async def may_force(self) -> bool:
-        """Whether the oldest segment may be removed, when the full disk is the only reason for that."""
+    async def may_remove(self, end: int, reach: int) -> bool:
+        """Whether the oldest segment, which ends at `end`, may go. The cleaner would go on up to the log offset `reach`."""
         return True
 
-    async def may_remove(self, end: int) -> bool:
-        """Whether the oldest segment, which ends at `end`, may go. False keeps it even on a full disk."""
-        return True
-
-    def may_hold_more(self) -> bool:
-        """Whether the last answer of `held_from` may be too high by now. Asked in the step that removes an expired segment."""
+    def may_keep_more(self) -> bool:
+        """Whether the last answer of `may_remove` may be wrong by now. Asked in the step that removes the segment."""
         return False
 
     def needed_by_new_slaves(self) -> int:
@@ -96,6 +82,17 @@ class RetentionPolicy:
 
         The log began at `start` before. `unexpired` is the number of removed segments that had not expired.
         """
+
+    async def end_round(self) -> None:
+        """Called at the end of each round."""
+
+    def why_kept(self) -> str:
+        """What has kept the oldest segment in the last round, with the remedy. "" if that is not known."""
+        return ""
+
+    def refusal(self) -> str | None:
+        """A reason to refuse sends although this disk has room."""
+        return None
 
     async def after_round(self) -> None:
         """Called after each periodic round. May raise `DiskFull`."""

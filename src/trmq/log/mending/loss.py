@@ -17,6 +17,7 @@ from trmq.log.base.index_files import UNIT, UNIT_SIZE
 from trmq.log.base.placeholder import encode_placeholder, least_size
 from trmq.log.commitlog.segment import BLANK
 from trmq.message import (
+    CARRIED_TOPIC,
     COMPACTED_TOPIC,
     INNER_BASE,
     INNER_NUM,
@@ -32,6 +33,7 @@ FILLER_BYTES_MIN = least_size(FILLER_TOPIC)
 FILLER_BYTES = 256 << 10
 QUEUES_NAMED = 3
 CONSEQUENCES = {
+    CARRIED_TOPIC: "up to some hundred old messages are lost, such as dead letters, which were carried forward from a deleted log file",
     COMPACTED_TOPIC: "a compaction topic loses messages of its snapshot, or the whole snapshot of a queue",
     MEMBER_TOPIC_PREFIX: (
         "a broker that has not applied these records misses changes of topics, groups, users, offsets or locks, also deletions"

@@ -20,7 +20,7 @@ def drop_reused(log: CommitLog, queue: QueueIndex, topic: str, queue_id: int, qu
 
     If the log has no matching record for the old unit, the queue is damaged and stays unchanged. Raises one of `index_files.UNUSABLE`.
     """
-    if phy < queue.end_phy or queue_offset == 0 or not queue.min_offset <= queue_offset < queue.max_offset:
+    if phy < queue.end_phy or queue_offset == 0 or not max(queue.min_offset, queue.stored_from) <= queue_offset < queue.max_offset:
         return 0
     unit = queue.unit(queue_offset)
     if unit is None or not is_message(log, unit[0], unit[1], topic, queue_id, queue_offset):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import attrs
 
-from trmq.broker.features.retention.holding import is_kept_for
+from trmq.broker.features.retention.subscribers import is_kept_for
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.serving.reports.group_state import StateReader
 from trmq.broker.serving.reports.lag import known_topics

@@ -82,7 +82,7 @@ class BrokerSource:
         opened = round_.opened
         yield from replication_points(broker.config, opened.failover, opened.fitness, round_.replication, opened.store_service)
         yield from site_points(opened.store, opened.failover, broker.forced_tails)
-        yield from storage_points(opened.store, opened.log_start, round_.replication, opened.retention, self._forecast)
+        yield from storage_points(opened.store, round_.replication, opened.owed, self._forecast)
         yield from client_points(broker.clients)
         yield from usage_points(usages(round_))
         yield from limit_points(broker.send_limits, broker.throttles, broker.topics, broker.users)

@@ -11,9 +11,8 @@ from math import inf
 import trio
 
 from trmq.broker.base.reading_rule import unless_damaged
-from trmq.broker.features.retention.service import TopicRetention
+from trmq.broker.features.retention.owed import OwedMessages
 from trmq.broker.services.cluster.replication import Replication
-from trmq.broker.tables.log_start import LogStart
 from trmq.common.store_layout import LAST_BACKUP
 from trmq.errors import DiskFull, TrmqError
 from trmq.host import Disk
@@ -36,11 +35,14 @@ LIMIT = Family("gauge", "trmq_disk_limit_ratio", "The disk usage above which mes
 FULL_IN = Family(
     "gauge", "trmq_disk_full_seconds", "Time until the disk usage reaches trmq_disk_limit_ratio, at the growth of the last hour"
 )
-UNREAD_DELETED = Family("counter", "trmq_unread_deleted_messages_total", "Messages that retention deleted, for each group that missed them")
+FREEABLE = Family(
+    "gauge", "trmq_disk_freeable_ratio", "The share of the disk with finished messages, which the broker deletes when it needs room"
+)
+CARRIED = Family("gauge", "trmq_carried_messages", "Unfinished messages that were copied forward from deleted log files")
 HELD = Family(
     "gauge",
     "trmq_retention_held_bytes",
-    "Expired files that a topic keeps, because of its retention time or a consumer group",
+    "The log that a forgotten consumer group or a topic keeps, if it is overdue or will fill the disk within a week",
     "topic consumer_group",
 )
 BACKED_UP = Family("gauge", "trmq_backup_last_success_timestamp_seconds", "When this machine's last good backup of the cluster began")
@@ -77,13 +79,11 @@ class DiskForecast:
         return (limit - usage) / rate if rate and usage + rate * kept_s - min(of_log, rate * age_s) > limit else inf
 
 
-def storage_points(
-    store: Store, log_start: LogStart, replication: Replication, retention: TopicRetention, forecast: DiskForecast
-) -> Points:
+def storage_points(store: Store, replication: Replication, owed: OwedMessages, forecast: DiskForecast) -> Points:
     config = store.config
     total, free = store.disk.space(config.commit_log_path)
     usage = store.disk.usage(config.commit_log_path)
-    limit = min(config.disk_warn_ratio, config.disk_force_ratio if config.clean_forcibly else 1)
+    limit = config.disk_warn_ratio
     size = free / (1 - usage) if usage < 1 else total  # without the blocks that are reserved for root
     of_log = (store.max_phy - store.min_phy) / max(1, size)
     yield SIZE, LOCAL, round(size * usage)
@@ -95,10 +95,12 @@ def storage_points(
     yield LOG_SIZE, (), store.max_phy - store.min_phy
     yield USED, (), usage
     yield LIMIT, (), limit
-    kept_s = inf if retention.held else config.reserve_ms / 1000
-    yield FULL_IN, (), forecast.seconds_until(limit, usage, trio.current_time(), of_log, kept_s, oldest_ms / 1000)
-    yield UNREAD_DELETED, (), log_start.unread_deleted
-    for holder, held in retention.most_held():
+    freeable = min(usage, owed.freeable_bytes / max(1, size))
+    yield FREEABLE, (), freeable
+    kept_s = inf if owed.held else config.reserve_ms / 1000
+    yield FULL_IN, (), forecast.seconds_until(limit, usage - freeable, trio.current_time(), of_log - freeable, kept_s, oldest_ms / 1000)
+    yield CARRIED, (), store.carried.count
+    for holder, held in owed.most_held():
         yield HELD, holder, held
 
 

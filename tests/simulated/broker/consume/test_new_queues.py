@@ -32,6 +32,7 @@ async def grown(**keys):
         await (await at("old")).heartbeat()
         await trio.sleep(10)
         await (producer := await at("a")).send("T")
+        await producer.heartbeat("first")  # a topic's first group would start at its oldest message anyway
         await trio.sleep(1)
         await mq.admin.purge_topic("T")
         for _ in range(BACKLOG, END):

@@ -46,6 +46,7 @@ async def test_a_group_gets_what_came_since_it_is_there(autojump_clock: MockCloc
         client = await lab.client()
         for queue_id in (0, 1, 1, 0):
             await client.send("T", queue_id=queue_id)
+        await client.heartbeat("first")
         await trio.sleep(100)
         assert await committed(client, queue_id=1) == (ResponseCode.QUERY_NOT_FOUND, None), "who asks is in no group"
         await client.heartbeat()
@@ -79,6 +80,7 @@ async def test_a_group_that_does_not_begin_at_the_end_says_itself_where(
         client = await lab.client()
         for queue_id in (0, 1, 1, 0):
             await client.send("T", queue_id=queue_id)
+        await client.heartbeat("first")
         await trio.sleep(1)
         await client.heartbeat(**begins)
         await client.commit("g", "T", 0, 2)

@@ -1,19 +1,19 @@
-"""Fills a broker's disk, and counts what the broker deletes."""
+"""Fills a broker's disk."""
 
 from __future__ import annotations
 
 from typing import Any
 
-import pytest
 import trio
 
 from simulated.broker.harness import BrokerRig, Client
+from trmq.message import TRACE_TOPIC
 
 SMALL: dict[str, Any] = {"mapped_file_size_commit_log": 1 << 16}
 
 
-async def add_files(client: Client, count: int, topic: str = "Other") -> None:
-    """Each file gets three messages."""
+async def add_files(client: Client, count: int, topic: str = TRACE_TOPIC) -> None:
+    """Each file gets three messages. Those of the trace topic are owed to nobody."""
     for _ in range(3 * count):
         assert (await client.send(topic, bytes(20_000))).code == 0
 
@@ -21,7 +21,3 @@ async def add_files(client: Client, count: int, topic: str = "Other") -> None:
 async def fill(lab: BrokerRig, share: float) -> None:
     await trio.sleep(6)
     lab.disk.capacity = int(lab.disk.used / share)
-
-
-def deletions(caplog: pytest.LogCaptureFixture) -> list[str]:
-    return [record.message for record in caplog.records if record.levelname == "WARNING" and "retention deleted" in record.message]

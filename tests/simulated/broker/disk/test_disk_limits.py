@@ -209,7 +209,7 @@ async def test_a_file_stays_until_its_queue_units_are_on_the_disk(autojump_clock
 
 @pytest.mark.slow
 async def test_a_disk_that_fills_before_the_last_queue_units_are_saved_gets_free_again(autojump_clock: MockClock) -> None:
-    async with running(world := World(7), mapped_file_size_commit_log=1 << 19) as lab:
+    async with running(world := World(7), mapped_file_size_commit_log=1 << 19, file_reserved_time=0) as lab:
         client = await lab.client()
         for _ in range(1000):
             await client.send("T")
@@ -227,7 +227,7 @@ async def test_a_disk_that_fills_before_the_last_queue_units_are_saved_gets_free
 @pytest.mark.parametrize("crash", ["kill", "power"])
 async def test_a_full_disk_gets_free_although_the_unsaved_units_need_more_room_than_a_file(autojump_clock: MockClock, crash: str) -> None:
     topics = [f"Idle{number}" for number in range(40)]
-    async with running(world := World(7), mapped_file_size_commit_log=1 << 16) as lab:
+    async with running(world := World(7), mapped_file_size_commit_log=1 << 16, file_reserved_time=0) as lab:
         client = await lab.client()
         for topic in topics:
             await client.send(topic)

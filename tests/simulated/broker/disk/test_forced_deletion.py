@@ -1,14 +1,14 @@
-"""Retention on a disk that is too full: timers are copied first, and the operator learns what was deleted."""
+"""Retention on a disk that is too full: timers are copied first."""
 
 from __future__ import annotations
 
 import pytest
 import trio
 
-from simulated.broker.disk.filling import SMALL, add_files, deletions, fill
+from simulated.broker.disk.filling import SMALL, add_files, fill
 from simulated.broker.harness import running
 from simulated.broker.pair import pair
-from simulated.broker.timed import RESTFUL, after, later
+from simulated.broker.timed import after, later
 from trmq.sim.world import World
 
 
@@ -48,47 +48,24 @@ async def test_a_file_stays_until_a_slave_has_the_copies_of_its_timers(autojump_
         assert master.store.min_phy
 
 
-async def test_timers_without_room_for_their_copies_hold_up_the_broker_only_for_a_while(autojump_clock, caplog):
+async def test_timers_without_room_for_their_copies_keep_their_file(autojump_clock):
     async with running(**SMALL) as lab:
         client = await lab.client()
-        await later(client, 1000, bytes(9000))
-        await add_files(client, 3)
-        await later(client, 150, b"next file".ljust(9000))
+        await later(client, 200, b"first".ljust(9000))
         await add_files(client, 30)
         await fill(lab, 1.0)
-        await trio.sleep(55)
+        await trio.sleep(150)
         assert lab.broker.store.min_phy == 0
-        assert [body[:9] for body in await after(lab.broker, 100)] == [b"next file"]
-        assert (await (await lab.client()).send("Other")).code == 0
-        assert "scheduled messages may have waited there" in deletions(caplog)[0]
+        lab.disk.capacity += 30_000
+        assert [body[:5] for body in await after(lab.broker, 100)] == [b"first"]
+        assert lab.broker.store.min_phy
 
 
-async def test_a_forced_deletion_names_what_each_group_has_missed(autojump_clock, caplog):
+async def test_a_log_full_of_timers_is_not_copied_round_and_round(autojump_clock):
     async with running(**SMALL) as lab:
-        client, store = await lab.client(), lab.broker.store
-        await add_files(client, 30, "T")
-        for name, offset in ("slow", 1), ("fast", 90):
-            await client.pull("T", consumer_group=name)
-            await client.commit(name, "T", 0, offset)
-        queue, missed_from = store.queue("T", 0), 1
-        assert queue is not None
-        for count in 1, 2:
-            start = store.min_phy
-            await fill(lab, 0.89)
-            await trio.sleep(10)
-            (said,) = deletions(caplog)[count - 1 :]
-            assert f"from offset {start} to {store.min_phy}, {(store.min_phy - start) >> 16} of its files before they expired" in said
-            assert f"not consumed: {queue.min_offset - missed_from} of topic T by group slow;" in said
-            missed_from = queue.min_offset
-
-
-@pytest.mark.parametrize(("offset", "warned"), [(2, True), (9, False)])
-async def test_expired_messages_are_reported_only_if_they_were_not_consumed(autojump_clock, caplog, offset, warned):
-    async with running(file_reserved_time=0, **RESTFUL, **SMALL) as lab:
         client = await lab.client()
-        await add_files(client, 3, "T")
-        await client.pull("T")
-        await client.commit("g", "T", 0, offset)
-        await trio.sleep(1)
-        assert await lab.broker.opened.store_service.cleaner.expire(any_hour=True) == 2
-        assert ["not consumed: 4 of topic T by group g; start the consumers" in said for said in deletions(caplog)] == [True] * warned
+        for _ in range(60):
+            await later(client, 5000, bytes(20_000))
+        await fill(lab, 0.87)
+        await trio.sleep(300)
+        assert lab.broker.opened.timers.outlet.rolled < 10

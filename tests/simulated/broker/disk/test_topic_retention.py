@@ -9,7 +9,7 @@ import trio
 
 from simulated.broker import popping
 from simulated.broker.admin_requests import get, refused
-from simulated.broker.disk.filling import SMALL, add_files, deletions, fill
+from simulated.broker.disk.filling import SMALL, add_files, fill
 from simulated.broker.disk.retaining import EXPIRING, define, purge, visible
 from simulated.broker.harness import BrokerRig, Client, bodies, numbers, running
 from simulated.broker.pair import pair
@@ -19,8 +19,8 @@ from simulated.broker.timed import after, later
 from simulated.client import lab as cluster
 from trmq import connect, testing
 from trmq.broker.base.turns import finished
-from trmq.broker.features.retention.holding import Holder
-from trmq.broker.features.retention.service import MEASURE_S, STEP_MIN_S
+from trmq.broker.features.retention.expiry import STEP_MIN_S
+from trmq.broker.features.retention.owed import MEASURE_S
 from trmq.broker.serving.handlers.admin import purge as purging
 from trmq.broker.serving.reports.lag import known_topics
 from trmq.broker.tables.deletion import PURGED
@@ -160,6 +160,7 @@ async def test_a_named_group_that_starts_late_begins_with_what_was_kept_for_it(a
     async with running() as lab:
         client = await lab.client()
         await client.send("T", b"purged")
+        await commit(client, "first", "T", 1)
         await purge(client)
         await define(client, "+reserve.until.read=late")
         await popping.fill(client, 3)
@@ -330,7 +331,9 @@ async def test_a_stricter_rule_needs_the_right_to_delete(autojump_clock):
     async with cluster.running("other") as lab:
         await lab.start_broker("a", **SECURED)
         shop, owner = await member(lab, "shop", "Topic:T Get Create Update"), await member(lab, "owner", "Topic:T All")
-        changes = {None: 0, MINUTE: DENIED, "+reserve.time=100": 0, "+reserve.time=-1": DENIED, "-reserve.time": DENIED}
+        assert [(await define(shop, change)).code for change in (None, "+reserve.time=100")] == [0, DENIED]  # unread messages would expire
+        assert (await define(owner, "+reserve.time=80")).code == 0
+        changes = {MINUTE: DENIED, "+reserve.time=100": 0, "+reserve.time=-1": DENIED, "-reserve.time": DENIED}
         changes |= {"+reserve.until.read=g": 0, "+reserve.until.read=h": DENIED}
         assert {change: (await define(shop, change)).code for change in changes} == changes
         assert (await define(owner, MINUTE)).code == 0
@@ -460,91 +463,79 @@ async def expire(lab: BrokerRig, client: Client, files: int = 3) -> int:
     return len(lab.broker.store.log.segments)
 
 
-async def test_a_longer_time_keeps_the_files_from_the_topics_first_message_on(autojump_clock):
+async def test_a_longer_time_keeps_a_message_and_then_lets_it_go(autojump_clock):
     async with running(**EXPIRING) as lab:
         client = await lab.client()
         await define(client, "+reserve.time=0.1")
-        await add_files(client, 2)
         await client.send("T", b"kept")
-        assert await expire(lab, client) == 4
-        assert (await visible(client), lab.broker.opened.retention.held) == ([b"kept"], {Holder("T"): 3 << 16})
+        await commit(client, "g", "T", 1)
+        assert (await expire(lab, client), await visible(client)) == (1, [b"kept"])
         await trio.sleep(360 + STEP_MIN_S)
-        assert (len(lab.broker.store.log.segments), lab.broker.opened.retention.held) == (1, {})
+        assert (await visible(await lab.client()), lab.broker.store.carried.count) == ([], 0)
 
 
-async def test_files_stay_for_a_group_without_an_offset_and_then_for_its_retry(autojump_clock):
+async def test_a_message_stays_for_a_group_without_an_offset_and_then_its_retry_does(autojump_clock):
     async with running(**EXPIRING) as lab:
         client = await lab.client()
         await define(client, "+reserve.until.read=g")
         sent = await client.send("T", b"kept")
-        assert await expire(lab, client) == 3
+        await expire(lab, client)
         await give_back(client, log_offset(sent))
         await commit(client, "g", "T", 1)
         await trio.sleep(3)
-        assert await expire(lab, client) == 4
+        await expire(lab, client)
         assert (await visible(client), await visible(client, "%RETRY%g")) == ([], [b"kept"])
         await commit(client, "g", "%RETRY%g", 1)
-        assert await expire(lab, client, 0) == 1
+        await expire(lab, client)
+        assert await visible(client, "%RETRY%g") == []
 
 
-async def test_a_purge_releases_the_files_that_its_topic_held(autojump_clock, caplog):
+async def test_a_purge_releases_the_files_that_its_topic_held(autojump_clock):
     async with running(**EXPIRING) as lab:
         client = await lab.client()
         await define(client, "+reserve.until.read=g")
-        await client.send("T", b"kept")
-        await commit(client, "g", "T", 0)
-        assert await expire(lab, client) == 3
+        await add_files(client, 3, "T")
+        assert await expire(lab, client, 0) == 3
         await purge(client)
-        assert (await expire(lab, client, 0), deletions(caplog)) == (1, [])
+        assert await expire(lab, client, 0) == 1
 
 
-async def test_a_full_disk_takes_no_more_held_files_than_it_must(autojump_clock, caplog):
+async def test_a_full_disk_takes_no_held_file_and_the_reports_name_the_holder(autojump_clock):
     async with running(**EXPIRING) as lab:
         client = await lab.client()
         await define(client, "+reserve.until.read=g")
         await add_files(client, 12, "T")
-        await fill(lab, 0.82)
+        await fill(lab, 0.87)
         assert await expire(lab, client, 0) == 12
         runtime = (await get(client, Code.GET_BROKER_RUNTIME_INFO, KVTable)).table
-        problem = disk_problem(runtime, {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85"})
-        assert problem.endswith("it keeps expired files: 704.0 KiB until group g has read topic T")
-        parts = lab.broker.store, lab.broker.opened.log_start, lab.broker.round.replication, lab.broker.opened.retention
+        assert "sends are refused" in disk_problem(runtime, {"diskSpaceWarningLevelRatio": "90", "diskSpaceCleanForciblyRatio": "85"})
+        parts = lab.broker.store, lab.broker.round.replication, lab.broker.opened.owed
         points = [point for point in storage_points(*parts, DiskForecast()) if point and point[0] is HELD]
-        assert points == [(HELD, ("T", "g"), 11 << 16)]
-        await fill(lab, 0.87)
-        assert await expire(lab, client, 0) == 11
-        (told,) = deletions(caplog)
-        assert "because the disk is too full" in told
-        assert "3 of topic T by group g" in told
-        assert ("the files were kept until group g has read topic T" in told, "fileReservedTime" in told) == (True, False)
+        assert points == [(HELD, ("T", "g"), lab.broker.store.max_phy)]
 
 
-async def test_a_retry_topic_is_named_for_the_files_that_it_holds_and_its_purge_releases_them(autojump_clock):
+async def test_a_retry_of_a_purged_topic_is_not_carried_forward(autojump_clock):
+    """The purge is forgotten when its file is deleted, so the retry would be delivered after all."""
     async with running(**EXPIRING) as lab:
         client = await lab.client()
-        await define(client, "+reserve.until.read=g")
         await give_back(client, log_offset(await client.send("T", b"failed")))
         await trio.sleep(3)
         await purge(client)
-        assert await expire(lab, client) == 3
-        assert (lab.broker.opened.retention.held_by("T"), lab.broker.opened.retention.held_by("%RETRY%g")) == ({}, {"g": 2 << 16})
-        await purge(client, "%RETRY%g")
-        assert await expire(lab, client, 0) == 1
+        assert (await expire(lab, client), await visible(client, "%RETRY%g")) == (1, [])
 
 
 @pytest.mark.parametrize(("is_hour", "passes_max"), [(True, 12), (False, 120 / MEASURE_S + 1)])
 async def test_the_queues_are_read_once_in_a_round_that_deletes_and_rarely_otherwise(autojump_clock, monkeypatch, is_hour, passes_max):
     async with running(**EXPIRING) as lab:
-        client, retention, passes = await lab.client(), lab.broker.opened.retention, []
+        client, debts, passes = await lab.client(), lab.broker.opened.owed.debts, []
         monkeypatch.setattr(lab.broker.opened.store_service.cleaner, "_is_hour", lambda ms: is_hour)
         await define(client, "+reserve.until.read=g")
         await add_files(client, 5)
-        await client.send("T", b"kept")
-        await add_files(client, 2)
-        reads = retention._reads
-        monkeypatch.setattr(retention, "_reads", lambda readers: passes.append(1) or reads(readers))
+        await add_files(client, 2, "T")
+        survey = debts.survey
+        monkeypatch.setattr(debts, "survey", lambda limit: passes.append(1) or survey(limit))
         await trio.sleep(119)
-        assert (list(retention.held), len(passes) <= passes_max) == ([Holder("T", "g")], True)
+        assert 0 < len(passes) <= passes_max
 
 
 async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):
@@ -553,28 +544,13 @@ async def test_a_rule_that_comes_during_a_round_stops_it(autojump_clock):
         await add_files(client, 3, "T")
         may_remove = policy.may_remove
 
-        async def slowly(end: int) -> bool:
+        async def slowly(end: int, reach: int) -> bool:
+            may = await may_remove(end, reach)
             await define(client, "+reserve.time=1")
-            return await may_remove(end)
+            return may
 
         policy.may_remove = slowly
         assert await expire(lab, client, 0) == 3
-
-
-async def test_a_group_that_is_reset_just_before_a_deletion_keeps_its_messages(autojump_clock):
-    async with running(**EXPIRING) as lab:
-        client, durability = await lab.client(), lab.broker.opened.store_service.durability
-        await define(client, "+reserve.until.read=g")
-        await client.send("T", b"kept")
-        await commit(client, "g", "T", 1)
-        save_queues = durability.save_queues
-
-        async def slowly(below: int) -> None:
-            await save_queues(below)
-            lab.broker.offsets.reset("g", "T", 0, 0)
-
-        durability.save_queues = slowly
-        assert await expire(lab, client) == 3
 
 
 async def test_a_group_that_is_reset_during_the_search_for_old_messages_keeps_them(autojump_clock):
@@ -603,10 +579,12 @@ async def test_the_row_of_a_topic_has_its_rule_its_holders_and_a_difference_betw
         queue = next(one for one in (await mq.admin.route("T")).publish if one.broker_name == "a")
         for number in range(4):
             await producer.send("T", lab.world.rng(f"{number}").randbytes(20_000), queue=queue)
-        await trio.sleep(25)
+        disk = lab.brokers["a"].host.disk
+        disk.capacity = disk.used + 150_000
+        await trio.sleep(MEASURE_S + 25)
         row = await topic_row(mq, "T")
         assert (row["keep_hours"], row["until_read"]) == (2, ["g"])
-        assert row["held"] == [{"broker": "a", "group": group, "bytes": 1 << 16} for group in ("", "g")]
+        assert [(one["broker"], one["group"]) for one in row["held"]] == [("a", ""), ("a", "g")]
         assert row["unknown"] == ["Not all broker groups have this retention of T: set it again with `trmq topic create`."]
         assert await mq.admin.purge_topic("T") == 4
 

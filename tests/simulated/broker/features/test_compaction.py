@@ -17,7 +17,7 @@ from trmq.broker.features.compaction import writer
 from trmq.broker.features.compaction.snapshots import Snapshots
 from trmq.broker.service import Broker
 from trmq.log.check.check import check_store
-from trmq.message import COMPACTED_TOPIC, KEYS
+from trmq.message import COMPACTED_TOPIC, KEYS, TRACE_TOPIC
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pop import PopMessage
@@ -125,7 +125,7 @@ async def test_a_full_disk_loses_no_key_and_gets_free_again(autojump_clock):
         await create(client)
         await send(client, "aab")
         for _ in range(100):
-            await client.send("Other", bytes(1000))
+            await client.send(TRACE_TOPIC, bytes(1000))
         await trio.sleep(10)
         lab.disk.capacity = int(lab.disk.used / 0.92)
         await trio.sleep(60)

@@ -46,7 +46,7 @@ class Slow(Feature):
                 continue
             (message,) = decode_records(b"".join(found.slices))
             deliver = partial(self._real_topics.deliver, message, message.properties)
-            await write_all([deliver, partial(broker.put, PutRequest(self.topic, 1, b"done", {}))], broker.commit)
+            await write_all([deliver, partial(broker.put, PutRequest(self.topic, 1, b"done", {}, again=True))], broker.commit)
 
 
 @pytest.fixture(autouse=True)
@@ -83,9 +83,9 @@ async def test_it_waits_for_room_and_works_only_on_a_master(autojump_clock: Mock
         assert not lab.broker.store.pull("T", 0, 0, 1, 1).count
         await lab.broker.change_role("ASYNC_MASTER")
         for _ in range(50):
-            lab.broker.store.refuse_writes = "the disk is full"
+            lab.disk.capacity = lab.disk.used
             await trio.sleep(0.1)
         assert not lab.broker.store.pull("T", 0, 0, 1, 1).count
-        lab.broker.store.refuse_writes = None
+        lab.disk.capacity = None
         await trio.sleep(5)
         assert bodies(await (await lab.client("later")).pull()) == [b"x"]

@@ -298,6 +298,7 @@ async def test_a_new_group_begins_at_the_first_or_the_last_message(autojump_cloc
     async with running() as lab:
         client = await lab.client()
         await fill(client, 3)
+        assert len(await pop(client, consumerGroup="first", initMode=1)) == 3, "nobody has read them"
         await trio.sleep(1)
         assert seen(await pop(client, initMode=1)) == [(2, 0)]
         await fill(client, 2, 3, queue_id=1)

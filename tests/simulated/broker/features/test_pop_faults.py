@@ -98,10 +98,11 @@ async def test_a_spent_message_stays_until_its_dead_letter_is_stored(autojump_cl
         client = await lab.client()
         await fill(client, 1)
         await pop(client, invisibleTime=500)
-        lab.broker.store.refuse_writes = "full"
+        await trio.sleep(0.3)
+        lab.disk.capacity = lab.disk.used
         assert await pop(client, pollTime=1500) == []
         assert lab.broker.offsets.query("g", "T", 0) == 0
-        lab.broker.store.refuse_writes = None
+        lab.disk.capacity = None
         await trio.sleep(2)
         assert (lab.broker.offsets.query("g", "T", 0), (await client.pull("%DLQ%g")).ext["maxOffset"]) == (1, "1")
 

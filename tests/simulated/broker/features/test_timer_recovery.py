@@ -20,7 +20,7 @@ from trmq.broker.features.timers.wheel import Checkpoint
 from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.errors import DiskFull
 from trmq.log.base import dispatch
-from trmq.message import TIMER_TOPIC
+from trmq.message import TIMER_TOPIC, TRACE_TOPIC
 from trmq.runtime.durable_file import read_file
 from trmq.sim.world import World
 
@@ -191,7 +191,7 @@ async def test_timers_from_before_a_step_of_the_clock_outlive_a_forced_deletion(
         for _ in range(2):
             end = lab.broker.store.max_phy
             for _ in range(6):
-                await client.send("Other", bytes(40_000))
+                await client.send(TRACE_TOPIC, bytes(40_000))
             await trio.sleep(6)
             with trio.fail_after(60):
                 while lab.broker.store.min_phy < end:

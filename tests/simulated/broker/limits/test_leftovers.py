@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from simulated.broker.features.compacting import SMALL, expire, fill
+from simulated.broker.features.compacting import SMALL, expire
 from simulated.broker.harness import Client, bodies, running
 from simulated.broker.pair import OK, members, pair, switch
 from simulated.failover.group import MODES, group
@@ -305,18 +305,6 @@ async def test_a_new_master_leaves_used_retry_topics_until_it_knows_who_runs(aut
         assert RETRIES in lab.broker.topics
         await trio.sleep(GRACE_S)
         assert RETRIES not in lab.broker.topics
-
-
-async def test_a_running_group_misses_nothing_of_a_topic_that_it_has_left(autojump_clock):
-    async with running(file_reserved_time=0, **SMALL) as lab:
-        client = await lab.client()
-        await client.send("T")
-        await visit(client, "g", "stopped", offset=0)
-        await client.heartbeat("g", {"U": "*"})
-        await fill(client)
-        await trio.sleep(1)
-        await lab.broker.opened.store_service.cleaner.expire(any_hour=True)
-        assert lab.broker.opened.log_start.unread_deleted == 1
 
 
 # --- metrics and warnings

@@ -11,6 +11,7 @@ import trio
 import trio.testing
 
 import trmq
+from simulated.broker.disk.retaining import EXPIRING
 from simulated.broker.secured import ROOT, SECURED, user
 from simulated.client.consume.records import DAMAGES, serve_unchecked
 from simulated.client.lab import running
@@ -77,6 +78,27 @@ async def test_only_the_group_gets_a_resent_message_once_and_with_all_its_retrie
             await message.nack(delay_level=-1)
         assert await outcomes(mq) == [Outcome.ALREADY_RESENT, Outcome.RESENT]
         assert await outcomes(mq, again=True) == [Outcome.RESENT] * 2
+
+
+async def test_old_dead_letters_stay_until_they_are_resent(autojump_clock):
+    async def days_go_by(mq):
+        async with mq.producer() as producer:
+            for _ in range(15):
+                await producer.send("Other", random.Random(1).randbytes(20_000))
+        await trio.sleep(25)
+
+    async with running() as lab, lab.connect() as mq:
+        lab.crash("a")
+        broker = await lab.start_broker("a", **EXPIRING)
+        await bury(mq, 4)
+        await days_go_by(mq)
+        assert broker.store.min_phy > 0
+        letters = mq.admin.dead_letters_of("G")
+        first, second, third, last = [letter async for letter in letters]
+        assert [one.outcome for one in await letters.resend_many([second, third])] == [Outcome.RESENT] * 2
+        assert await outcomes(mq, dry_run=True) == [Outcome.WOULD_RESEND, *[Outcome.ALREADY_RESENT] * 2, Outcome.WOULD_RESEND]
+        await days_go_by(mq)
+        assert await bodies(mq) == [first.body, last.body]
 
 
 async def test_a_copy_for_the_original_topic_is_no_duplicate_for_the_broker(autojump_clock: trio.testing.MockClock) -> None:

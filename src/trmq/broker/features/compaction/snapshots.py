@@ -129,7 +129,7 @@ class Snapshots:
             return
         seal = msgspec.json.decode(decode_record(record).body, type=Seal)
         if not self._deleted.covers(seal.topic, phy):
-            self._continue_queue(seal)
+            self.store.continue_queue(seal.topic, seal.queue_id, seal.end)
             self._newest[seal.topic, seal.queue_id] = Snapshot(seal, phy + size)
 
     def _restarted(self) -> bool:
@@ -141,16 +141,6 @@ class Snapshots:
             return False
         unit = index.unit(self._next - 1)
         return unit is None or unit[0] + unit[1] != self._read_to
-
-    def _continue_queue(self, seal: Seal) -> None:
-        """If the seal's queue is empty and ends below the snapshot's end, make it begin at that end.
-
-        A new slave has no record of a queue that got no message lately. As a master, it must not use the snapshot's offsets again.
-        """
-        queue = self.store.open_queue(seal.topic, seal.queue_id)
-        if queue.index.min_offset == queue.next_offset < seal.end:
-            queue.index.begin_at(seal.end)
-            queue.next_offset = queue.committed_next = seal.end
 
     @property
     def seal_waits(self) -> bool:

@@ -29,7 +29,7 @@ from trmq.broker.base.version import next_version
 from trmq.broker.features.feature import BrokerServices, Feature
 from trmq.broker.services.write.put_hooks import PutRequest, RealTopics
 from trmq.common.record import FIXED_SIZE, decode_record, record_size
-from trmq.errors import MessageIllegal, RemoteProtocolError
+from trmq.errors import DiskFull, MessageIllegal, RemoteProtocolError
 from trmq.log.base.dispatch import level_of
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned
@@ -41,6 +41,7 @@ from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import ResponseCode
 
 from .delay_level import Level
+from .safe_progress import SafeProgress
 from .worker import DelayWorker
 
 PATH = "config/delayOffset.json"
@@ -53,7 +54,6 @@ class DelayService(Feature):
 
     topic = SCHEDULE_TOPIC
     properties = frozenset({DELAY})
-    waiting = "delayed messages"
 
     def __init__(self, broker: BrokerServices) -> None:
         super().__init__(broker)
@@ -69,6 +69,7 @@ class DelayService(Feature):
             save_after_s=lambda: broker.config.flush_delay_offset_interval / 1000,
         )
         self.worker.levels.update((queue_id, Level(queue_id + 1, delay)) for queue_id, delay in enumerate(self._levels_ms))
+        self.safe = SafeProgress(broker.store, self.worker)
         self.version = DataVersion(counter=0, state_version=0, timestamp=service.host.wall_ms())
 
     @property
@@ -130,10 +131,12 @@ class DelayService(Feature):
         return self.worker.needed_from()
 
     def handle(self, level: Level, unit: QueueUnit, message: StoredMessage) -> None:
-        """Deliver a due message: append its copy to its real topic. Raises `MessageIllegal`.
+        """Deliver a due message: append its copy to its real topic. Raises `MessageIllegal` or `DiskFull`.
 
         The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must pass no put hook.
         """
+        if not self._store.may_deliver:
+            raise DiskFull("the disk is too full for the delivery of delayed messages")
         source = source_field(level.number, unit.offset)
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
         is_delivered = self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)

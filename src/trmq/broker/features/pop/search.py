@@ -20,7 +20,7 @@ from operator import lt
 
 import msgspec
 
-from trmq.broker.features.retention.holding import reads_since_ms
+from trmq.broker.features.retention.subscribers import reads_since_ms
 from trmq.broker.services.clients.contest import Contest, WantedBy, own_part, records_of
 from trmq.broker.services.write.put_hooks import RECONSUME_TIMES_MAX
 from trmq.common.record import HEADS, SYS_FLAG_AT
@@ -215,7 +215,7 @@ class Search:
         start = index.min_offset
         first = index.unit(0) if index.min_offset == 0 else None
         if not self._terms.from_first and (first is None or store.max_phy - first[0] > YOUNG_BYTES):
-            since_ms = reads_since_ms(pops.broker.topics, pops.offsets, place.group, place.topic)
+            since_ms = reads_since_ms(pops.broker.topics, pops.broker.groups, pops.offsets, place.group, place.topic)
             since = index.max_offset if since_ms is None else store.offset_by_time(place.topic, place.queue_id, since_ms)
             start = max(start, min(since, index.max_offset - 1))
             if start > index.min_offset:

@@ -1,12 +1,20 @@
-"""The retention of single topics: purges, `reserve.time`, and `reserve.until.read`.
+"""Retention: which messages a broker must keep, and how it frees the rest of its log.
 
-    ages      which records are older than a topic's time
-    holding   how far back the rule of a topic needs the log
-    policy    `BrokerRetention`: all that the broker answers to the cleaner, also for features and slaves
-    service   `TopicRetention`: the cleaner calls it in each round
+**A message is owed to each consumer group that subscribes to its topic.** Neither age nor a full disk deletes it before that group has
+finished it, unless the topic has its own retention time. The same holds for retries, delayed messages and dead letters.
 
-All topics share one log, so a rule has two effects. It *hides* messages: the master notes a log offset in `DeletedTopics`, which brings it
-to the disk and to the slaves, and keeps it within the log. And it *holds* files: the cleaner treats them as not expired.
+    subscribers   which groups a topic's messages are owed to, and where a topic's first group starts
+    terms         for whom and for how long a topic keeps its messages; plain code
+    debts         finds what is owed in each queue, and where it lies in the log
+    carrying      decides whether the owed messages of the oldest files are few enough to be carried forward (`log.carried`)
+    carrier       the feature that appends their copies, and that reads the directories of all carried messages
+    void          the messages that are owed by their offsets, but that nobody will get
+    owed          `OwedMessages`: lets a log file go, and measures the holders
+    holders       names who keeps the log, before the disk is full; plain code
+    expiry, ages  hide the messages that are older than their topic's own time
+    policy        `BrokerRetention`: the broker's answers to the cleaner, which joins all these
 
-Upholds P-KEEP-1 to P-KEEP-5.
+Timers, open transactions and compaction topics have their own records, and copy these forward themselves (`Feature.kept_from`).
+
+Upholds P-OWED-1, P-OWED-2, and P-KEEP-1 to P-KEEP-5.
 """

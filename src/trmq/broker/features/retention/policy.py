@@ -4,73 +4,109 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from trmq.broker.features.feature import Features
+from trmq.broker.base.reading_rule import must_read
+from trmq.broker.features.feature import BrokerServices, Features
 from trmq.broker.services.fitness.reserve import Reserve
 from trmq.broker.tables.log_start import LogStart
 from trmq.log.durability.retention_policy import RetentionPolicy
 
-from .service import TopicRetention
+from .carrier import Carrier
+from .expiry import TopicExpiry
+from .owed import OwedMessages
 
 
 class ElectedDisk(Protocol):
-    """In a group that elects its master, a broker with a full disk rather hands over than deletes. See `failover.disk_room`."""
+    """A broker under elections keeps a reserve of disk space for them, and needs room on most disks. See `failover.disk_room`."""
 
     async def before_round(self) -> None: ...
-    async def may_force(self) -> bool: ...
+    def hear_slave(self, broker_id: int, *, is_full: bool) -> None: ...
+    def lacks_quorum_with_room(self) -> bool: ...
 
 
 class BrokerRetention(RetentionPolicy):
     """`RetentionPolicy` describes the methods."""
 
-    def __init__(self, features: Features, log_start: LogStart, topics: TopicRetention, reserve: Reserve) -> None:
+    def __init__(
+        self,
+        *,
+        broker: BrokerServices,
+        features: Features,
+        log_start: LogStart,
+        expiry: TopicExpiry,
+        owed: OwedMessages,
+        carrier: Carrier,
+        reserve: Reserve,
+    ) -> None:
         super().__init__()
-        self._reserve = reserve
+        self._broker = broker
         self._features = features
         self._log_start = log_start
-        self._topics = topics
-        self.needs += [feature.needed_from for feature in features if feature.waiting]
+        self._expiry = expiry
+        self._owed = owed
+        self._carrier = carrier
+        self._reserve = reserve
+        self._decided_as_slave = False
+        """The role in which `may_remove` was last answered."""
         self.elected: ElectedDisk | None = None
         """None unless an election chooses the master."""
-
-    @property
-    def can_refuse_force(self) -> bool:
-        return self.elected is not None
 
     async def before_round(self) -> None:
         """Let an elected broker tend its reserve of disk space. If descriptors are short, lend the reserved ones to the cleaner."""
         if self.elected is not None:
             await self.elected.before_round()
         self._reserve.lend_for_cleaning()
+        await self._carrier.catch_up()
+        await self._owed.debts.subscribers.watch()
 
-    def on_pressure(self) -> None:
-        """Tell each feature that the disk is filling."""
-        for feature in self._features:
+    def hear_slave(self, broker_id: int, free_below: int, *, is_full: bool) -> None:
+        """A slave has told this master how full its disk is: see `SlaveRoom`."""
+        if self.elected is not None:
+            self.elected.hear_slave(broker_id, is_full=is_full)
+        self._broker.store_service.cleaner.free_below(free_below)
+
+    def refusal(self) -> str | None:
+        if self.elected is None or not self.elected.lacks_quorum_with_room():
+            return None
+        limit = f"{self._broker.store.config.disk_warn_ratio:.0%} (diskSpaceWarningLevelRatio)"
+        remedy = f"{why}; or free some space there" if (why := self.why_kept()) else "free some space there"
+        return f"the disks of too many voters are full, sends are refused above {limit}; {remedy}"
+
+    def begin_round(self, *, is_filling: bool) -> None:
+        self._owed.begin_round()
+        for feature in self._features if is_filling else ():
             feature.disk_is_filling()
 
-    async def held_from(self) -> int:
-        """The lowest log offset that the retention of a single topic needs."""
-        return await self._topics.held_from()
-
-    def may_hold_more(self) -> bool:
-        """Whether the last answer of `held_from` may be too high by now."""
-        return self._topics.may_hold_more()
-
     async def kept_from(self, wanted: int) -> int:
-        """The lowest log offset that a feature must keep even on a full disk. The cleaner wants to remove the log below `wanted`."""
         return min([await feature.kept_from(wanted) for feature in self._features])
 
-    async def may_force(self) -> bool:
-        """Whether a segment may be removed only because the disk is full. Only a broker under elections can say no."""
-        return self.elected is None or await self.elected.may_force()
+    async def may_remove(self, end: int, reach: int) -> bool:
+        """A master decides for its group. A slave follows it, and decides by itself only to make room for an election."""
+        self._decided_as_slave = self._broker.is_slave
+        if not self._decided_as_slave:
+            return self._log_start.master_may_remove() and await self._owed.release(end, reach) and await self._features.copied_out(end)
+        if await self._log_start.master_has_removed(end):
+            return await self._carrier.catch_up()
+        return self._log_start.blocks_elections() and await self._is_finished(end, reach)
 
-    async def may_remove(self, end: int) -> bool:
-        """Whether the oldest segment, which ends at `end`, may go. False keeps it even on a full disk."""
-        return await self._log_start.may_remove(end)
+    async def _is_finished(self, end: int, reach: int) -> bool:
+        """Whether a slave's own tables show that nothing below `end` is owed, or waits."""
+        waiting_from = [await must_read(self._broker.store.disk, feature.needed_from) for feature in self._features]
+        return min(waiting_from) >= end and await self._owed.release(end, reach)
+
+    def may_keep_more(self) -> bool:
+        return self._decided_as_slave != self._broker.is_slave or self._owed.may_owe_more()
 
     async def on_removed(self, start: int, unexpired: int) -> None:
-        """Tell `LogStart` that the cleaner has removed the log below `start`."""
         await self._log_start.removed(start, unexpired)
+        await self._carrier.forget_deleted_chunks()
+
+    async def end_round(self) -> None:
+        await self._owed.measure()
+
+    def why_kept(self) -> str:
+        blocker = self._owed.blocker
+        return "" if blocker is None else f"{blocker}: {blocker.remedy()}"
 
     async def after_round(self) -> None:
         self._reserve.keep_descriptors()
-        await self._topics.after_round()
+        await self._expiry.after_round()

@@ -27,6 +27,7 @@ from trmq.log.base.clock import stamp_ms
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
+from trmq.log.base.retention import Pressure
 from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import (
@@ -63,8 +64,9 @@ SLEEP_MAX_S = 60.0
 """While timers wait, the worker wakes at least this often, because the group's clock may drift against Trio's."""
 COPY_S = 2.0
 """How long one round of retention waits for the copies of a file's timers. The copying goes on afterwards."""
-GIVE_UP_S = 60.0
-"""A broker that refuses sends gives up the timers of its oldest file if it could copy none for this long. Nothing else frees space."""
+FLUSH_S = 60.0
+"""How long retention waits for the flush of the copies."""
+SAMPLED_RECORDS = 64
 RECORDS_OF_A_KEY = 16
 """A recall's search in the key index reads at most this many records."""
 ROLL_BYTES = 32
@@ -91,7 +93,6 @@ class TimerService(Feature):
 
     topic = TIMER_TOPIC
     properties = frozenset(TIMERS)
-    waiting = "scheduled messages"
     private_properties = PRIVATE
 
     def __init__(self, broker: BrokerServices) -> None:
@@ -115,8 +116,10 @@ class TimerService(Feature):
         """The worker is asked to roll the pending records below this log offset."""
         self._asked_at = 0.0
         """When retention last called `copied_out`."""
-        self._holds_up: tuple[int, float] | None = None
-        """While retention waits for copies: the log offset of the oldest timer, and since when it is the oldest."""
+        self._holds_up = False
+        """Retention waits for copies."""
+        self._record_size = 0
+        """The mean size of the newest timers, as of the last time that retention wanted copies."""
         self._progressed = Signal()
         """Set when a progress record is dispatched."""
         self._scans = Broadcast()
@@ -316,8 +319,8 @@ class TimerService(Feature):
             await self._queue.scan(pending)
             self._scans.notify_all()
             worker.roll_below = self._roll_below
-            # While the disk is too full for sends, the worker writes only if retention waits for its copies to free space.
-            may_write = self._store.writable or self._holds_up is not None
+            # While the disk is too full for deliveries, the worker writes only if retention waits for its copies to free space.
+            may_write = self._store.may_deliver or self._holds_up
             wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
             if wake_at <= known_at:
                 await trio.lowlevel.checkpoint()
@@ -381,36 +384,49 @@ class TimerService(Feature):
         return 0
 
     def disk_is_filling(self) -> None:
-        """Roll the timers out of the oldest file of the log, because it may soon be deleted by force."""
-        if len(self._store.log.segments) > 1:
+        """Roll the timers out of the oldest file of the log, because retention may soon want it."""
+        if len(self._store.log.segments) > 1 and self._rolls_free_space():
             self.roll(self._store.log.segments[0].end)
+
+    def _rolls_free_space(self) -> bool:
+        """Whether the pending timers take at most half of the log. Otherwise a full disk would have them copied round and round."""
+        store = self._store
+        if self.pending is None or self._service.cleaner.level is not Pressure.FORCE:
+            return True
+        return 2 * len(self.pending) * self._record_size <= store.max_phy - store.min_phy
+
+    def _measure_record(self) -> None:
+        with suppress(Damaged, *UNUSABLE):
+            end = self._queue.span().stop
+            sizes = [size for _, size, _ in self._queue.units(max(self._queue.span().start, end - SAMPLED_RECORDS), end)]
+            self._record_size = sum(sizes) // max(1, len(sizes))
 
     @property
     def holds_up_retention(self) -> bool:
         """Whether a recent round of the cleaner has waited in vain for the timers of the oldest file to be rolled."""
-        return self._holds_up is not None and trio.current_time() < self._asked_at + COPY_S + 2 * self._store.config.clean_interval_s
+        return self._holds_up and trio.current_time() < self._asked_at + COPY_S + 2 * self._store.config.clean_interval_s
 
     async def copied_out(self, end: int) -> bool:
         """Roll the timers below log offset `end`, even if the disk is too full for sends.
 
-        Returns whether retention may delete that part of the log: the copies are committed and durable, or the timers were given up
-        (`GIVE_UP_S`).
+        Returns whether retention may delete that part of the log: the copies are committed and durable.
         """
         store = self._store
-        refusing = bool(self.broker.disk_full.problem(self.broker.store))
         self._asked_at = trio.current_time()
         with trio.move_on_after(COPY_S) as waited:
-            while (needed := await loaded(store.disk, partial(self._needed_from, None))) < end:
-                if self._holds_up is None or self._holds_up[0] != needed:
-                    self._holds_up = needed, trio.current_time()
+            while await loaded(store.disk, partial(self._needed_from, None)) < end:
+                await loaded(store.disk, self._measure_record)
+                self._holds_up = self._rolls_free_space()
+                if not self._holds_up:
+                    return False
                 self.roll(end)
                 await self._progressed.wait()
         if waited.cancelled_caught:
-            return refusing and self._holds_up is not None and trio.current_time() >= self._holds_up[1] + GIVE_UP_S
-        self._holds_up = None
+            return False
+        self._holds_up = False
         if self.outlet.rolled:
             # The wait has a limit, because the flush itself may need free space. And a new role may truncate the log meanwhile.
-            with trio.move_on_after(GIVE_UP_S), suppress(OffsetOutOfRange):
+            with trio.move_on_after(FLUSH_S), suppress(OffsetOutOfRange):
                 self._service.request_flush(store.confirm)
                 await self._service.flushed.reach(store.confirm)
         return True

@@ -89,7 +89,6 @@ class Transactions(Feature):
 
     topic = HALF_TOPIC
     properties = frozenset({TRAN_MSG})
-    waiting = "open transactions"
     private_properties = OF_A_COPY.union(RELEASED)
 
     def __init__(self, broker: BrokerServices) -> None:

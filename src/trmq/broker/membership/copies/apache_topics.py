@@ -26,7 +26,7 @@ from trmq.broker.tables.topics import Copied, TopicTable, width
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
-from trmq.message import COMPACTED_TOPIC
+from trmq.message import UNLISTED_TOPICS
 from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import DataVersion, KVTable, TopicsAndDeleted
@@ -78,7 +78,7 @@ class ApacheTopics:
                 removed.add(topic if theirs is None else removal(topic, width(theirs)))
             elif theirs is not None:
                 narrower[topic] = width(theirs)
-        unlisted = indexes.topics().difference(listed, topics.system, removed, (COMPACTED_TOPIC,))
+        unlisted = indexes.topics().difference(listed, topics.system, removed, UNLISTED_TOPICS)
         dropped, hidden = await self._judge(unlisted, end) if unlisted else (set(), {})
         for topic, ids in indexes.of_topics(narrower).items() if narrower else ():
             if max(ids) >= narrower[topic]:

@@ -21,6 +21,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
+from trmq.wire.retention import SlaveRoom
 
 TABLE_S = 60.0
 """The timeout for one table. A busy master encodes a large table in many short steps."""
@@ -104,16 +105,24 @@ class TableSource:
 
     async def log_start(self) -> int | None:
         """Where the group's log begins. None if no master answers."""
-        table = await self._runtime_info()
-        text = table.get("trmqLacksFrom") or table.get("commitLogMinOffset", "")
-        return int(text) if text.removeprefix("-").isdecimal() else None
+        return None if (log := await self.masters_log()) is None else log.start
+
+    async def masters_log(self, free_below: int = 0) -> range | None:
+        """The log offsets from the start of the group's log to the end of the master's. None if no master answers.
+
+        With `free_below`, this slave asks the master to delete the finished messages below that log offset.
+        """
+        table = await self._runtime_info(SlaveRoom(self._config.broker_id, free_below, not self._service.store.writable))
+        start = table.get("trmqLacksFrom") or table.get("commitLogMinOffset", "")
+        end = table.get("commitLogMaxOffset", "")
+        return range(int(start), int(end) if end.isdecimal() else 0) if start.removeprefix("-").isdecimal() else None
 
     async def master_is_full(self) -> bool:
         """Whether the master refuses sends, or needs this slave to free space."""
         table = await self._runtime_info()
         return bool(table.get("storeProblem") or table.get("trmqRetentionWaits"))
 
-    async def _runtime_info(self) -> dict[str, str]:
+    async def _runtime_info(self, fields: SlaveRoom | None = None) -> dict[str, str]:
         """The master's answer to GET_BROKER_RUNTIME_INFO.
 
         Empty if no master answers. This needs no HA link and compares no logs: a full slave may first need room to truncate.
@@ -121,7 +130,7 @@ class TableSource:
         address = self._joining.master
         with suppress(TrmqError):
             if address and await is_master(self._joining.client, self._config, address):
-                answer = await self._joining.client.request(address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S)
+                answer = await self._joining.client.request(address, RequestCode.GET_BROKER_RUNTIME_INFO, fields, timeout=ASK_S)
                 return decode_body(answer.body, KVTable).table
         return {}
 

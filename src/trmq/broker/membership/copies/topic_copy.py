@@ -17,7 +17,7 @@ from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.log import Store
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.index_files import UNUSABLE
-from trmq.message import COMPACTED_TOPIC
+from trmq.message import UNLISTED_TOPICS
 from trmq.replica.standing.assignment import Failover
 from trmq.runtime.signals import paced
 from trmq.wire.bodies import decode_table
@@ -123,8 +123,7 @@ class TopicCopy:
         truncation has emptied them, or their first message came after the master's answer."""
         store = self._store
         stored = set[str]()
-        # The topic of the snapshots is in no table.
-        topics = topics - {COMPACTED_TOPIC}
+        topics = topics - UNLISTED_TOPICS
         for topic, ids in store.indexes.of_topics(topics).items() if topics else ():
             for queue_id in ids:
                 await trio.lowlevel.checkpoint()

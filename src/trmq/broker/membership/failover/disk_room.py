@@ -1,8 +1,9 @@
-"""`DiskRoom`: whether a broker under elections lacks room (`Ailment.NO_ROOM`), and so rather hands over than deletes.
+"""`DiskRoom`: whether a broker under elections lacks room (`Ailment.NO_ROOM`).
 
-its disk                               the master
-refuses writes                         offers its role: the elector hands it to a broker with room, if there is one
-is so full that unexpired files go     offers its role if a slave has more room, because all would delete these files
+A master whose disk refuses writes offers its role, and the elector hands it to a broker with room, if there is one.
+
+In Raft mode, a master also refuses sends while too few voters have room. Otherwise these would stop copying, and without a quorum no
+consumer could finish the messages that fill their disks.
 
 If the master lacks the group's older records (`late_log`), even a slave with a full disk takes over.
 """
@@ -14,27 +15,15 @@ from math import inf
 
 import trio
 
-from trmq.broker.base.latest import Latest
 from trmq.broker.state.open_store import OpenStore
-from trmq.broker.state.round import Round
-from trmq.errors import DiskFull, TrmqError
-from trmq.log.base.retention import Pressure
-from trmq.replica.commit import CommitRule
-from trmq.replica.join_protocol import ASK_S
+from trmq.errors import DiskFull
 from trmq.replica.slave import NO_ROOM_BYTES
 from trmq.replica.standing.assignment import Failover
-from trmq.wire.bodies import decode_body
-from trmq.wire.bodies.route import KVTable
-from trmq.wire.codes import RequestCode
 
 LOOK_S = 1.0
 """The time between an event and the look at its outcome. So no task wakes for each write."""
-JOIN_S = 10.0
-"""A new master deletes no unexpired file for this time, because its slaves may not have joined yet."""
-OFFER_S = 60.0
-"""How long a master that refuses sends waits for an emptier slave to take over. While it takes sends, it waits without a limit."""
-EMPTIER = 0.02
-"""A slave must have this much more of its disk free. Equal disks pass the ratio with each new file, which must not move the role."""
+FULL_S = 15.0
+"""A slave counts as full for this long after it has said so. It says so in each round of its cleaner."""
 REFUSED_S = 30.0
 """How long a broker avoids the master's role after a write that was refused."""
 SUCCESSOR_S = 3.0
@@ -42,23 +31,19 @@ SUCCESSOR_S = 3.0
 
 
 class DiskRoom:
-    """Reports a lack of room to the fitness check, and tells retention when it may delete unexpired files.
+    """Reports a lack of room to the fitness check, and keeps a reserve of space for elections.
 
     It lives as long as the store is open.
     """
 
-    def __init__(self, opened: OpenStore, latest_round: Latest[Round], failover: Failover) -> None:
+    def __init__(self, opened: OpenStore, failover: Failover) -> None:
         self._broker = opened.broker
         self._opened = opened
-        self._latest_round = latest_round
         self._failover = failover
-        self._service = opened.store_service
         self._store = opened.store
         self._refused_until = -inf
-        self._began: tuple[CommitRule | None, float] = None, 0.0
-        """The commit rule of the latest round as the master, and the time at which that round began."""
-        self._offered_at: float | None = None
-        """Since when a deletion waits for an emptier slave."""
+        self._full_until: dict[int, float] = {}
+        """By the broker ids of slaves."""
         self._gave_way_at = -inf
         """When this master first told a send to wait for a successor."""
         self._gave_way_end: int | None = None
@@ -75,8 +60,24 @@ class DiskRoom:
         # The master lacks older records and serves no client. A full disk must not keep this slave from taking over.
         if self._failover.late_epoch == self._failover.assignment.epoch:
             return False
-        must_force = self._service.cleaner.level is Pressure.FORCE and (self._broker.is_slave or self._offered_at is not None)
-        return must_force or self._store.refuse_writes is not None
+        return self._refuses_for_own_disk()
+
+    def _refuses_for_own_disk(self) -> bool:
+        return self._store.refuse_writes is not None and not self._opened.store_service.cleaner.refuses_for_others
+
+    def hear_slave(self, broker_id: int, *, is_full: bool) -> None:
+        rule = self._failover.serving.rule
+        if rule is not None and broker_id in (rule.quorum.among or ()):
+            self._full_until[broker_id] = trio.current_time() + FULL_S if is_full else -inf
+
+    def lacks_quorum_with_room(self) -> bool:
+        """Whether this is a master in Raft mode whose quorum needs a voter with a full disk."""
+        rule = self._failover.serving.rule
+        if rule is None or not self._broker.config.enable_dleger_commit_log:
+            return False
+        full = {slave for slave, until in self._full_until.items() if trio.current_time() < until}
+        connected = rule.replicas.identified.keys() & (rule.quorum.among or frozenset())
+        return bool(full) and 1 + len(connected - full) < rule.quorum.size
 
     def _gives_way(self, cause: str) -> bool:
         """Offer the role, because the disk has refused a send. Returns whether the sender should wait for a successor.
@@ -102,60 +103,18 @@ class DiskRoom:
         """Whether the file system itself reports a lack of room now."""
         store = self._store
         total, free = store.disk.space(store.config.commit_log_path)
-        return store.refuse_writes is not None or (total > 0 and free < NO_ROOM_BYTES + store.config.max_message_size)
+        return self._refuses_for_own_disk() or (total > 0 and free < NO_ROOM_BYTES + store.config.max_message_size)
 
     def _end_pause(self) -> None:
         if self._store.refuse_writes is self._pause:
             self._store.refuse_writes = None
         self._pause = None
 
-    async def may_force(self) -> bool:
-        """Whether retention may delete an unexpired file because the disk is full.
-
-        A master with an emptier slave offers its role instead. It deletes only if it refuses sends and has waited `OFFER_S`.
-        """
-        if (rule := self._failover.serving.rule) is None:
-            return True  # `LogStart` asks the master
-        if self._began[0] is not rule or rule.over or self._broker.rounds.closes_store:
-            return False
-        if await self._has_emptier_slave():
-            self._offered_at = self._offered_at or trio.current_time()
-            self._failover.wake.set()
-            return not rule.over and not self._store.writable and trio.current_time() >= self._offered_at + OFFER_S
-        self._offered_at = None
-        return not rule.over and trio.current_time() >= self._began[1] + JOIN_S
-
-    async def _has_emptier_slave(self) -> bool:
-        """Whether a connected slave has more room on its disk, and could take over.
-
-        A connected slave that does not answer counts as emptier. One that lacks older records never takes over.
-        """
-        config = self._store.config
-        master = self._latest_round.require().replication.master
-        if master is None:
-            return False
-        limit = min(config.disk_force_ratio, config.disk_warn_ratio, self._store.disk.usage(config.commit_log_path) - EMPTIER)
-        for slave in sorted(master.sessions.admitted(), key=lambda slave: slave.broker_id):
-            if master.sessions.connected(slave.broker_id) != slave or slave.broker_id in master.sessions.learners():
-                continue
-            try:
-                answer = await self._latest_round.require().remoting.request(
-                    slave.address, RequestCode.GET_BROKER_RUNTIME_INFO, timeout=ASK_S
-                )
-                table = decode_body(answer.body, KVTable).table
-                if "trmqLacksFrom" not in table and float(table["commitLogDiskRatio"]) < limit:
-                    return True
-            except (TrmqError, OSError, KeyError, ValueError):
-                return True
-        return False
-
     async def before_round(self) -> None:
         """Keep a reserve of disk space, and free it if an election needs it.
 
         Retention calls this before each of its periodic runs. The name does not mean a round of the broker.
         """
-        if self._service.cleaner.level is not Pressure.FORCE:
-            self._offered_at = None
         assignment = self._failover.assignment
         if not assignment.master or assignment.epoch > self._failover.epochs.last_number:
             self._broker.reserve.free_space()
@@ -164,10 +123,8 @@ class DiskRoom:
             with suppress(DiskFull):
                 await self._broker.reserve.keep_space()
 
-    def start(self, nursery: trio.Nursery, rule: CommitRule) -> None:
+    def start(self, nursery: trio.Nursery) -> None:
         """Watch one round as the master."""
-        self._began = (rule, trio.current_time())
-        self._offered_at = None
         nursery.start_soon(self._watch_refusals)
 
     async def _watch_refusals(self) -> None:

@@ -106,7 +106,7 @@ class ElectedMaster(MasterRole):
             await self._opened.note_role(changed=True)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        self._disk.start(nursery, self._rule)
+        self._disk.start(nursery)
         self._succession.start(nursery, self._opened.store_service)
         if self._failover.sites is not None:
             self._failover.marks.start(nursery, self._opened.store_service)

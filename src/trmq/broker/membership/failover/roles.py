@@ -67,7 +67,7 @@ class ElectedRoles:
             self._elector = ControllerLink(opened, latest_round, failover, nursery, remoting)
         failover.elector = self._elector
         self._running = False
-        self._disk = DiskRoom(opened, latest_round, failover)
+        self._disk = DiskRoom(opened, failover)
         self._sick = SickSlaves(delaying_acks(sync_flush=opened.store.config.sync_flush))
         opened.replica.is_unfit = self._is_unfit
         self.changes = reader

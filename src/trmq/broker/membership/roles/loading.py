@@ -53,6 +53,8 @@ async def load_tables(opened: OpenStore) -> LoadedStore | None:
     from_apache = how.startswith("apache") or not opened.identity.role  # the role is saved after the tables of the first start
     if from_apache:
         await expect_pops(broker.host.disk)
+    broker.deleted.table = read_deleted_topics(broker.host.disk)
+    await opened.carrier.catch_up(is_patient=True)  # the tables are fitted to the queues, which may begin with carried messages
     _read_files(broker)
     has_foreign_offsets = offsets.PATH in broker.inventory.listed.replay_from  # their source may have a longer log
     await replay_into_mended(opened)
@@ -102,7 +104,6 @@ def _read_files(broker: BrokerProcess) -> None:
             load(load_json_text(disk, path, broker.metadata.whole))
         except RemoteProtocolError as error:
             raise StoreMismatch(f"{path} in the data directory cannot be used: {error}; {without_table(path)}") from None
-    broker.deleted.table = read_deleted_topics(disk)
 
 
 async def _note_old_deletions(opened: OpenStore) -> bool:
@@ -126,6 +127,7 @@ async def _fit_topics(opened: OpenStore, *, adopt: bool) -> None:
     if broker.deleted.table:
         await remove_deleted_queues(opened.store, broker.deleted.table)
     await opened.compaction.read_seals()
+    await opened.carrier.catch_up(is_patient=True)
     if not broker.is_slave:
         await _adopt_queues(opened)
     if adopt or not broker.is_slave:

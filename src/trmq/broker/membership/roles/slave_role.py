@@ -222,7 +222,7 @@ class SlaveRole:
             # This log has lost its tail through damage. The broker must not become the master until it has copied that tail again.
             if (former := self._broker.lost_tail.former) is not None:
                 own.start_soon(self._regain_tail, former.end)
-            with self._opened.log_start.following(self._source.log_start, self._joining.shared_end):
+            with self._opened.log_start.following(self._source.masters_log, self._joining.shared_end):
                 await self.slave.run()
 
     async def _find(self) -> MasterAddress:

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from msgspec.structs import astuple
 
+from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.services.stats import BrokerStats
 from trmq.broker.tables.topics import TopicTable
 from trmq.common.inner_batch import inner_count
 from trmq.errors import MessageIllegal
 from trmq.log import Put, StoreService, index_keys
 from trmq.log.commitlog.scan import LOST_SECTOR
-from trmq.message import DLQ_PREFIX, PROPERTIES_BYTES_MAX, RETRY_TOPIC, TAGS, encode_properties, tags_code
+from trmq.message import DLQ_PREFIX, PROPERTIES_BYTES_MAX, RETRY_PREFIX, RETRY_TOPIC, TAGS, encode_properties, tags_code
 
 from .put_hooks import Encoded, PutHooks, PutRequest
 
@@ -34,10 +35,16 @@ class Appender:
 
         Raises `MessageIllegal`, `DiskFull`, or the `RemoteProtocolError` of a hook.
         """
+        if self._store.refuse_writes is not None and _is_accepted(draft):
+            with beyond_the_disk_limit(self._store):
+                return self.put(draft)
         return self.put_as_it_is(self._put_hooks.apply(draft))
 
     def put_as_it_is(self, draft: PutRequest) -> Put:
         """Append a message without calling the put hooks, and count it in the statistics. It is for a message that has passed them."""
+        if self._store.refuse_writes is not None and _is_accepted(draft):
+            with beyond_the_disk_limit(self._store):
+                return self.put_as_it_is(draft)
         stored = encode_properties(draft.properties)
         if len(stored) > PROPERTIES_BYTES_MAX:
             raise MessageIllegal(f"the message's properties have {len(stored)} bytes, at most {PROPERTIES_BYTES_MAX} can be stored")
@@ -71,3 +78,8 @@ class Appender:
         put = self._store.append(*astuple(message))
         self._stats.put(message.topic, 1, put.size)
         return put
+
+
+def _is_accepted(draft: PutRequest) -> bool:
+    """Whether the broker owes this message already, as a retry or a dead letter. A full disk refuses only new messages."""
+    return draft.again or draft.topic.startswith((RETRY_PREFIX, DLQ_PREFIX))

@@ -16,7 +16,7 @@ import trio
 from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.features.pop.progress import Place, Progress
 from trmq.broker.features.pop.search import YOUNG_BYTES
-from trmq.broker.features.retention.holding import is_kept_for, kept_offset, reads_since_ms
+from trmq.broker.features.retention.subscribers import is_kept_for, kept_offset, reads_since_ms
 from trmq.broker.services.clients.offset_watch import Unwanted
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.clients.subscription import Subscription
@@ -124,6 +124,12 @@ def owed(opened: OpenStore, group: str, topic: str, queue: Queue) -> Owed:
     return Owed(oldest, unfetched, end, in_flight=unfetched - oldest, ready=end - unfetched, popped=None, may_shrink=may_shrink)
 
 
+def first_wanted(opened: OpenStore, group: str, queue: Queue) -> tuple[int, bool]:
+    """For retention: the group's first unfinished message that its filter has not rejected, and whether a further call may find a later."""
+    found = owed(opened, group, queue.topic, queue)
+    return found.oldest if opened.broker.offsets.query(group, queue.topic, queue.queue_id) is not None else 0, found.may_shrink
+
+
 def _unwanted(opened: OpenStore, group: str, queue: Queue, fetched: range) -> Unwanted | None:
     """Find the messages at the start of `fetched` that the group's filter rejects. Each call reads as much as one pull.
 
@@ -167,7 +173,7 @@ def _start(opened: OpenStore, group: str, topic: str, queue: Queue) -> int:
     """
     broker = opened.broker
     index = queue.index
-    since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
+    since_ms = reads_since_ms(broker.topics, broker.groups, broker.offsets, group, topic)
     first = index.unit(0) if index.min_offset == 0 else None
     if not since_ms or topic.startswith(RETRY_PREFIX) or (first is not None and opened.store.max_phy - first[0] <= YOUNG_BYTES):
         return 0

@@ -25,6 +25,7 @@ from trmq.broker.serving.handlers.admin import (
     replica,
     runtime_info,
     static_topic,
+    subscription,
     tails,
     topic,
     topic_numbers,
@@ -92,7 +93,7 @@ from trmq.wire.headers.replica import ChangeRole, ChangeVoters, ChargeRate, Join
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
-from trmq.wire.retention import PurgeTopic
+from trmq.wire.retention import EndSubscription, PurgeTopic
 from trmq.wire.tails import ReadTail, ResendRecords, SettleTail
 from trmq.wire.topic_numbers import GetTopicNumbers
 from trmq.wire.waiting import GetWaiting
@@ -176,6 +177,7 @@ TABLE = (
     Request(Code.UPDATE_AND_CREATE_STATIC_TOPIC, CreateTopic, static_topic.update_static_topic, "master", "Create", "super"),
     Request(Code.DELETE_TOPIC_IN_BROKER, DeleteTopic, topic.delete_topic, "master", "Delete", "topic", "table"),
     Request(Code.DELETE_TOPIC_IN_BROKER_LIST, None, topic.delete_topic_list, "master", "Delete", "topic", "table"),
+    Request(Code.TRMQ_END_SUBSCRIPTION, EndSubscription, subscription.end_subscription, "master", "Delete", "group"),
     Request(Code.TRMQ_PURGE_TOPIC, PurgeTopic, purge.purge_topic, "master", "Delete", "topic"),
     Request(Code.GET_ALL_TOPIC_CONFIG, GetAllTopicConfig, topic.all_topics, "any", "List", "topic", "table"),
     Request(Code.GET_TOPIC_CONFIG, GetTopicConfig, topic.topic_config, "any", "Get", "topic"),

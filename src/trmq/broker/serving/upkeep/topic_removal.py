@@ -8,7 +8,7 @@ from contextlib import nullcontext, suppress
 import trio
 
 from trmq.broker.base.turns import finished
-from trmq.broker.features.retention.service import TopicRetention
+from trmq.broker.features.retention.expiry import TopicExpiry
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.broker.tables import offsets
@@ -134,7 +134,7 @@ async def _forget_offsets(metadata: Metadata, names: list[str]) -> None:
     )
 
 
-async def end_with_log(store: Store, deleted: DeletedTopics, metadata: Metadata, retention: TopicRetention) -> None:
+async def end_with_log(store: Store, deleted: DeletedTopics, metadata: Metadata, retention: TopicExpiry) -> None:
     """Lower the deletion offsets to the log's end, durably, and hide what they say. Call this before new records are stored."""
     if deleted.end_at(store.max_phy):
         await _save_lowered(store, metadata)

@@ -23,7 +23,6 @@ import msgspec
 import trio
 
 from trmq.broker.base.commit.batcher import Outcome, WriteBatcher
-from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.tables.deletion import DeletedTopics
 from trmq.broker.tables.table import Key, Tables
 from trmq.broker.tables.topics import TopicEntry
@@ -383,7 +382,6 @@ class ChangeWriter:
     def append(self, texts: list[bytes]) -> Put:
         """Append one record with these encoded changes. Nobody writes it again if the disk refuses it."""
         assert not self._store.follows, "a slave appends no record of its own"
-        with beyond_the_disk_limit(self._store):
-            put = append_changes(self._service, self._topic, texts)
+        put = append_changes(self._service, self._topic, texts)
         self._end = put.phy_offset + put.size
         return put

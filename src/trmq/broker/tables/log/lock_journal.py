@@ -21,7 +21,6 @@ import msgspec
 import trio
 
 from trmq.broker.base.commit.batcher import WriteBatcher
-from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import member_record, must_read
 from trmq.broker.base.turns import clock_ms
@@ -219,8 +218,7 @@ class LockJournal:
         still = [queue for queue in queues if (self._locks.holder(group, queue, now_ms) != client) == released]
         named = tuple((queue.topic, queue.broker_name, queue.queue_id) for queue in still)
         body = msgspec.json.encode(LockRecord(now_ms - self._last_ms, group, client, named, released))
-        with beyond_the_disk_limit(store):
-            put = store.append_internal(self._topic, LOCK_QUEUE, body, born_ms=self._service.host.wall_ms())
+        put = store.append_internal(self._topic, LOCK_QUEUE, body, born_ms=self._service.host.wall_ms())
         self._time_ms += now_ms - self._last_ms
         self._last_ms = now_ms
         if not released:

@@ -7,7 +7,7 @@ import { bytes, duration, number, t } from "../words.js";
 
 export const isDenied = (group) => group.members.some((member) => member.denied);
 export const isHealthy = (group) => group.master && !troubles(group).length && group.members.every((member) => member.alive || member.standby);
-const troubles = (group) => [...group.problems, ...(group.sites?.warnings ?? []), ...(group.certificate_warnings ?? [])];
+const troubles = (group) => [group.problems, group.sites?.warnings, group.certificate_warnings, group.retention_warnings].flatMap((some) => some ?? []);
 
 export function brokerGroup(group) {
   const master = group.members.find((member) => member.address === group.master);

@@ -19,14 +19,14 @@ function someGroups(names, { topic }) {
   return names.length > 0 && [links("group", names.slice(0, GROUPS_SHOWN)), more > 0 && h("a", { href: href("topic", { name: topic }) }, `+${number(more)}`)];
 }
 
-function holding({ broker, group, bytes: count }) {
-  const values = { broker, group, size: bytes(count) };
+function holding({ broker, group, bytes: count, remedy }) {
+  const values = { broker, group, size: bytes(count), remedy };
   return group
-    ? t("{broker} keeps {size} of expired files until group {group} has read this topic.", values)
-    : t("{broker} keeps {size} of expired files because of this topic's retention time.", values);
+    ? t("{broker} keeps {size} of its log until group {group} has read this topic: {remedy}.", values)
+    : t("{broker} keeps {size} of its log for this topic: {remedy}.", values);
 }
 
-const holds = (row) => row.held?.length > 0 && h("span", { title: row.held.map(holding).join("\n") }, badge(t("keeps expired files"), "warn"));
+const holds = (row) => row.held?.length > 0 && h("span", { title: row.held.map(holding).join("\n") }, badge(t("fills the disk"), "warn"));
 
 export function topics(_, signal) {
   const system = h("input", { type: "checkbox" });

@@ -20,7 +20,7 @@ from trmq.broker.base.turns import Work
 from trmq.broker.features.lite.service import loan_place
 from trmq.broker.features.pop.journal import record_at
 from trmq.broker.features.pop.progress import Place, Progress
-from trmq.broker.features.retention.holding import reads_since_ms
+from trmq.broker.features.retention.subscribers import reads_since_ms
 from trmq.broker.services.access.guard import allows
 from trmq.broker.services.access.policy import Need, on_group, on_topic
 from trmq.broker.services.clients.subscription import Subscription
@@ -322,7 +322,7 @@ class _Inquiry:
         if (moved_ms := offsets.rewound.get(f"{place.topic}@{one.group}", 0)) > message.store_ms:
             one.moved_ms = moved_ms
         from_first = known is not None and known.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
-        since_ms = reads_since_ms(broker.topics, offsets, one.group, place.topic) or 0
+        since_ms = reads_since_ms(broker.topics, broker.groups, offsets, one.group, place.topic) or 0
         one.began_later = not from_first and since_ms > message.store_ms > 0
         progress = opened.pops.table.get(place)
         if progress is not None and queue is not None and opened.pops.states.is_unmoved(progress, queue):

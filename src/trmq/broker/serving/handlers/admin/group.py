@@ -205,6 +205,8 @@ def _delete(round_: Round, command: Command, groups: list[str], *, clean_offsets
             broker.deleted.note(f"{GROUP}{group}", opened.store.max_phy)
             cleaned = True
     yield from opened.lite.loans.drop_groups(set(groups))
+    if not clean_offsets:
+        yield from broker.offsets.forget_start_times(set(groups))
 
     async def answer() -> bytes:
         if retry_topics and not broker.is_slave:

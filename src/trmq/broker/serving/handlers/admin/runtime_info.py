@@ -30,6 +30,7 @@ from trmq.wire.clock import CLOCK_FIELD
 from trmq.wire.codes import VERSION, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.damage import DAMAGE_FIELD
+from trmq.wire.retention import SlaveRoom
 from trmq.wire.signature import AWAITS_USERS
 
 VERSION_TEXT = "V5_5_1"
@@ -46,9 +47,12 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     if CLOCK_FIELD in command.ext:
         reading = msgspec.json.encode(opened.clock_keeper.reading()).decode()
         return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: reading})))
+    # The permission to read this report must not suffice to delete messages early, or to stop the sends.
+    if (room := command.header(SlaveRoom)).trmq_slave_id is not None and not broker.is_slave and not broker.guard.limits(command):
+        opened.retention_policy.hear_slave(room.trmq_slave_id, room.trmq_free_below, is_full=room.trmq_is_full)
     table = _about_broker(broker) | _about_store(opened) | _about_traffic(opened) | _absent_parts()
     table |= round_.replication.report() | _about_loop() | broker.clients.conflicts.report()
-    table |= broker.guard.report() | opened.log_start.report() | opened.retention.report() | capacity.report(round_)
+    table |= broker.guard.report() | opened.owed.report() | capacity.report(round_)
     table |= opened.fitness.report() | broker.disputes.report(broker.offsets.query)
     table[DAMAGE_FIELD] = msgspec.json.encode(damage_state(broker.damage, opened.mending.value)).decode()
     # A broker that has never had a slave or a master may run on an empty store, in the place of a lost one.

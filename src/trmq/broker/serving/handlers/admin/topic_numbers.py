@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from trmq.broker.features.compaction.service import Compaction
-from trmq.broker.features.retention.service import TopicRetention
+from trmq.broker.features.retention.owed import OwedMessages
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.stats import GROUP_GET_NUMS, TOPIC_PUT_NUMS, TOPIC_PUT_SIZE, BrokerStats
 from trmq.broker.state.round import Round
@@ -69,7 +69,7 @@ def topic_numbers(round_: Round, conn: Connection, command: Command) -> HandlerS
         numbers.bytes_in_per_s = broker.stats.minute_rate(TOPIC_PUT_SIZE, name)
         numbers.out_per_s = out_rates[name]
         numbers.groups = list(groups[name])
-        _add_retention(opened.retention, config, numbers)
+        _add_retention(opened.owed, config, numbers)
         queues = queues + numbers.queues
         named = named + len(numbers.groups) + len(numbers.until_read)
         last = name
@@ -78,11 +78,11 @@ def topic_numbers(round_: Round, conn: Connection, command: Command) -> HandlerS
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(page)))
 
 
-def _add_retention(retention: TopicRetention, config: TopicConfig, numbers: TopicNumbers) -> None:
+def _add_retention(owed: OwedMessages, config: TopicConfig, numbers: TopicNumbers) -> None:
     rule = RetentionRule.of(config.attributes)
     numbers.keep_hours = rule.hours
     numbers.until_read = list(rule.groups)
-    numbers.held_bytes = retention.held_by(config.topic_name)
+    numbers.held_bytes = owed.held_by(config.topic_name)
 
 
 def _first_names(topics: TopicTable, after: str, count: int) -> Steps[list[str]]:

@@ -13,14 +13,12 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Mapping
-from contextlib import nullcontext
 from functools import partial
 
 import attrs
 import trio
 
 from trmq.broker.base.commit.pending_acks import AckAnswer
-from trmq.broker.base.master_work import beyond_the_disk_limit
 from trmq.broker.base.turns import Work, patiently
 from trmq.broker.features.lite.index import first_unfinished
 from trmq.broker.features.lite.search import LiteSearch
@@ -34,7 +32,7 @@ from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.broker.tables.groups import GroupTable
 from trmq.broker.tables.topics import TopicTable, width
-from trmq.errors import RemoteProtocolError
+from trmq.errors import DiskFull, RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import Store
 from trmq.message import READ
@@ -436,8 +434,9 @@ def ack_lite(store: Store, groups: GroupTable, lite: LiteTopics, command: Comman
         loan = None
     # Consumers must go on while the disk is too full for sends, so an ack may exceed that limit. A repeated ack (`loan` is None) may not:
     # repeats have no bound, and could fill the rest of the disk.
-    with nullcontext() if loan is None else beyond_the_disk_limit(store):
-        end = lite.index.move(group, topic, name, position, tuple(at for at in acked if at > position))
+    if loan is None and store.refuse_writes is not None:
+        raise DiskFull(store.refuse_writes)
+    end = lite.index.move(group, topic, name, position, tuple(at for at in acked if at > position))
     if loan is not None:
         loan.committed = position
         lite.finish(loan, offset)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-from trmq.broker.features.retention.holding import reads_since_ms
+from trmq.broker.features.retention.subscribers import is_kept_for, reads_since_ms
 from trmq.broker.services.changes.base import Changes, Copies
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.services.start_times import StartUnknown
@@ -109,7 +109,7 @@ def query_consumer_offset(round_: Round, conn: Connection, command: Command) -> 
             except StartUnknown as unknown:
                 return Job(partial(run_after, unknown.over, query_consumer_offset, round_, conn, command))
         if offset and PROVISIONAL in command.ext and _may_move(broker, conn, header):
-            since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
+            since_ms = reads_since_ms(broker.topics, broker.groups, broker.offsets, group, topic)
             broker.offsets.start_provisionally(group, topic, queue_id, offset, since_ms or 0)
     if offset is None:
         return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark="Not found, maybe this group consumer boot first")
@@ -119,7 +119,8 @@ def query_consumer_offset(round_: Round, conn: Connection, command: Command) -> 
 def _start(opened: OpenStore, group: str, topic: str, queue_id: int) -> int | None:
     """Return where a group without an offset begins, or None to let the client choose.
 
-    It begins at 0 in a young queue and in a retry topic, and otherwise at the first message stored since it subscribed. A group with a
+    It begins at 0 in a young queue and in a retry topic, and at the oldest message if it is the topic's first group. Otherwise it begins
+    at the first message stored since it subscribed. A group with a
     setting of `NOT_AT_END` chooses, unless the whole queue is newer than the group. So does a group that asks before its heartbeat.
     """
     broker = opened.broker
@@ -129,7 +130,10 @@ def _start(opened: OpenStore, group: str, topic: str, queue_id: int) -> int | No
         return opened.compaction.min_offset(topic, queue_id)
     known = broker.clients.consumers.get(group)
     queue = opened.store.queue(topic, queue_id)
-    since_ms = reads_since_ms(broker.topics, broker.offsets, group, topic)
+    since_ms = reads_since_ms(broker.topics, broker.groups, broker.offsets, group, topic)
+    # Such a group has asked for a time of its own, so it is not led to the messages that were kept for a topic's first group.
+    if known is not None and known.consume_from_where == "CONSUME_FROM_TIMESTAMP" and not is_kept_for(broker.topics, group, topic):
+        since_ms = broker.offsets.since_ms(group, topic)
     if queue is None or since_ms is None:
         return None
     opened.check_committed()

@@ -1,10 +1,7 @@
-"""`TopicRetention`: applies the retention rules of single topics. The cleaner calls it in each of its rounds, so it needs no task.
+"""`TopicExpiry`: hides the messages that are older than their topic's own time. The cleaner calls it in each of its rounds.
 
-A rule can give a topic its own retention time, and can name consumer groups that must read a message first. It has two effects. It *hides*
-messages that are too old, by raising the first offsets of their queues. And it *holds* log files that the cleaner would delete.
-
-**A topic with its own time holds the log from its first visible message on.** So one search by age decides both effects, and a slave needs
-no clock for them.
+All topics share one log, so such a message may stay in its file for long. The master notes a log offset in `DeletedTopics`, which brings it
+to the disk and to the slaves. The queues then raise their first offsets.
 
 **Messages are hidden only at long intervals.** A pull below a queue's first offset gets PULL_OFFSET_MOVED, and Java's consumer then pauses
 the queue for ten seconds or more. If that offset rose all the time, a consumer that lags behind the topic's time would never get a message.
@@ -15,33 +12,28 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import islice
-from math import inf
 
 import trio
 
-from trmq.broker.base.reading_rule import must_read
+from trmq.broker.base.reading_rule import must_read, unless_damaged
 from trmq.broker.features.feature import NOTHING, BrokerServices
 from trmq.broker.tables.attributes import takes_retention
 from trmq.broker.tables.deletion import AGED
 from trmq.broker.tables.topics import width
-from trmq.log.base.index_files import UNUSABLE
+from trmq.log import Store
+from trmq.log.base.index_files import UNUSABLE, first_true
 from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import paced
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.retention import HOUR_MS, NO_RULE, RetentionRule
 
 from .ages import AgeLimit
-from .holding import Holder, expired_part, first_needed, first_unread, queues_to_read
+from .carrier import Carrier
+from .subscribers import kept_offset
 
 # The old messages of a topic are hidden at intervals of a tenth of its retention time, but within these limits.
 STEP_MIN_S = 300.0
 STEP_MAX_S = 3600.0
-
-MEASURE_S = 60.0
-"""How often the holders are measured, unless the cleaner has asked for them anyway."""
-HOLDERS_MAX = 20
-"""Reports name at most this many holders: those that hold the most bytes."""
 
 
 class Readers:
@@ -59,15 +51,15 @@ class Readers:
         """The log offset of the first message of this queue that the group has not read, or `NOTHING`."""
         if offset := self._offsets.query(group, topic, queue_id):
             self._seen[group, topic, queue_id] = offset
-        return first_unread(self._store, self._offsets, group, topic, queue_id)
+        return first_needed(self._store, topic, queue_id, kept_offset(self._offsets, group, topic, queue_id))
 
     def went_back(self) -> bool:
         """Whether a group's committed offset is lower now than when `first_unread` used it."""
         return any((self._offsets.query(*place) or 0) < offset for place, offset in self._seen.items())
 
 
-class TopicRetention:
-    """Hides the old messages of topics that have a rule, and tells the cleaner which part of the log the rules still need.
+class TopicExpiry:
+    """Hides the old messages of topics that have their own time.
 
     It lives as long as the open store. `is_working_master` tells whether this broker may hide messages by their age. `note` enters a log
     offset into the table of deletions. `shared` returns when the disk and the connected slaves have that entry, or after some seconds.
@@ -79,7 +71,9 @@ class TopicRetention:
         is_working_master: Callable[[], bool],
         note: Callable[[str, int], None],
         shared: Callable[[], Awaitable[None]],
+        carrier: Carrier,
     ) -> None:
+        self._carrier = carrier
         self._broker = broker
         self._is_working_master = is_working_master
         self._note = note
@@ -92,18 +86,6 @@ class TopicRetention:
         """For each topic with its own time: the rule by which it was last searched for old messages, and the Trio time of the next search.
         """
         self._clock = broker.store_service.clock
-        self._needed: dict[Holder, int] = {}
-        """The lowest log offset that each holder needs, as the last pass through the queues has found it."""
-        self._needed_in = -1
-        """The number of the cleaner's round in which that pass was made."""
-        self._needed_with = tuple[object, ...]()
-        """The `_inputs` of that pass. Its result is used again only while they are the same."""
-        self._readers = Readers(broker)
-        """The committed offsets on which that pass relies."""
-        self._measure_at = -inf
-        self._held_by_topic: dict[str, dict[str, int]] = {}
-        self.held: dict[Holder, int] = {}
-        """The bytes of expired files that each holder keeps, the most first. Several may keep the same file."""
         self._store.indexes.hidden_below = broker.deleted.hidden_below
 
     def _rules(self) -> Iterator[tuple[TopicConfig, RetentionRule]]:
@@ -118,15 +100,12 @@ class TopicRetention:
                 yield config, rule
 
     async def after_round(self) -> None:
-        """The cleaner has finished a round. Hide the messages that have become too old, and update `held`."""
-        if self._broker.topics.with_retention or self.held:
+        """The cleaner has finished a round. Hide the messages that have become too old."""
+        if self._broker.topics.with_retention:
             await self._expire()
-            await self._measure()
         # This also finishes a purge whose client has disconnected.
         if self._followed != self._broker.deleted.changes:
             await self.hide()
-
-    # --- hiding
 
     async def hide(self) -> None:
         """Raise the first offsets of the open queues to `DeletedTopics.hidden_below`. A closed queue follows when it is opened."""
@@ -174,6 +153,8 @@ class TopicRetention:
                 if is_unchanged and deleted.hidden_below(topic) < end <= self._store.max_phy:
                     self._note(AGED + topic, end)
                     noted = True
+                    # The table forgets an offset that lies below the log's start.
+                    await self._carrier.drop_below(topic, end)
         self._steps = steps
         if noted:
             await self._shared()
@@ -200,92 +181,36 @@ class TopicRetention:
             kept_from = min(kept_from, await must_read(store.disk, read))
         return min(old_end, kept_from)
 
-    # --- holding
 
-    async def held_from(self) -> int:
-        """The lowest log offset that a rule needs, or `NOTHING`."""
-        return min((await self._needs()).values(), default=NOTHING) if self._broker.topics.with_retention else NOTHING
+def first_needed(store: Store, topic: str, queue_id: int, offset: int = 0) -> int:
+    """The log offset of the queue's first visible message from `offset` on, or `NOTHING`."""
+    index = store.queue(topic, queue_id)
+    unit = None if index is None else index.unit(max(offset, index.min_offset))
+    return NOTHING if unit is None else unit[0]
 
-    def may_hold_more(self) -> bool:
-        """Whether a rule may need more than the last `held_from` has said."""
-        return bool(self._broker.topics.with_retention) and (self._inputs() != self._needed_with or self._readers.went_back())
 
-    def _inputs(self) -> tuple[object, ...]:
-        """What the result of `_needs` depends on, besides queues and offsets: the role, the deletions, the settings and the rules."""
-        topics = self._broker.topics
-        return self._is_working_master(), self._broker.deleted.changes, self._store.config, *map(topics.get, topics.with_retention)
+def expired_part(store: Store, topic: str, queue_id: int, limit: AgeLimit) -> tuple[int, int]:
+    """Find where the queue's visible records stop being too old for `limit`.
 
-    async def _needs(self) -> dict[Holder, int]:
-        """The lowest log offset that each holder needs.
+    Returns the log offset after the last record that is too old, or 0, and the log offset of the next record, or `NOTHING`.
+    """
+    index = store.queue(topic, queue_id)
+    if index is None:
+        return 0, NOTHING
 
-        One pass through the queues serves a whole round of the cleaner, unless `_inputs` changes meanwhile.
-        """
-        needs = dict[Holder, int]()
-        rounds = self._cleaner.rounds
-        inputs = self._inputs()
-        readers = Readers(self._broker)
-        if (rounds, inputs) == (self._needed_in, self._needed_with):
-            return self._needed
-        async for holder, read in paced(self._reads(readers)):
-            with suppress(*UNUSABLE):  # nobody can read a damaged queue
-                needs[holder] = min(needs.get(holder, NOTHING), await must_read(self._store.disk, read))
-        self._needed = needs
-        self._needed_in = rounds
-        self._needed_with = inputs
-        self._readers = readers
-        return needs
+    def is_young(offset: int) -> bool:
+        unit = index.unit(offset)
+        if unit is None:
+            return True
+        phy = unit[0]
+        if phy < store.min_phy:  # it has left the log, unless it was carried forward
+            stored_ms = store.store_time(topic, queue_id, offset)
+            return limit.keeps(phy, None if stored_ms is None else store.ages_from(phy, stored_ms))
+        # If a record without a time counted as old, the search could pass young ones before it. So a damaged record is young, and one that
+        # was given up has the time of a later record.
+        stored_ms = unless_damaged(store.stored_from_ms, phy)
+        return not stored_ms or limit.keeps(phy, store.ages_from(phy, stored_ms))
 
-    def _reads(self, readers: Readers) -> Iterator[tuple[Holder, Callable[[], int]]]:
-        """For each queue that a rule is about: the holder, and the read that gives the log offset which it needs there."""
-        store = self._store
-        topics = self._broker.topics
-        offsets = self._broker.offsets
-        for config, rule in self._rules():
-            topic = config.topic_name
-            if rule.hours is not None and rule.hours * HOUR_MS > store.config.reserve_ms:
-                yield from ((Holder(topic), partial(first_needed, store, topic, queue_id)) for queue_id in range(width(config)))
-            else:
-                # This topic's time holds no file. The empty read lets the caller give way to other tasks, even among many such topics.
-                yield Holder(topic), lambda: NOTHING
-            for group in rule.groups:
-                for name, queue_id in queues_to_read(topics, offsets, group, topic):
-                    yield Holder(name, group), partial(readers.first_unread, group, name, queue_id)
-
-    async def _measure(self) -> None:
-        """Update `held`, for reports. It uses the pass of this round of the cleaner, or makes its own at most every `MEASURE_S`."""
-        store = self._store
-        expired_end = await self._cleaner.expired_end()
-        if expired_end <= store.min_phy or not self._broker.topics.with_retention:
-            needs = {}
-        elif self._needed_in == self._cleaner.rounds:
-            needs = self._needed
-        elif trio.current_time() >= self._measure_at:
-            needs = await self._needs()
-            self._measure_at = trio.current_time() + MEASURE_S
-        else:
-            return
-        starts = {holder: max(store.min_phy, phy - phy % store.log.segment_size) for holder, phy in needs.items() if phy < expired_end}
-        # Of two holders with the same start, the group comes first: an unread message tells an operator more than a topic's time.
-        most = sorted(starts, key=lambda holder: (starts[holder], not holder.group))
-        self.held = {holder: expired_end - starts[holder] for holder in most if starts[holder] < expired_end}
-        self._held_by_topic = {}
-        for (topic, group), size in self.held.items():
-            self._held_by_topic.setdefault(topic, {})[group] = size
-
-    def held_by(self, topic: str) -> dict[str, int]:
-        """The topic's part of `held`, by group."""
-        return dict(sorted(self._held_by_topic.get(topic, {}).items()))
-
-    def holders_below(self, end: int) -> list[str]:
-        """Describe the holders that needed the log below `end` in this round of the cleaner. Groups come first."""
-        needs = self._needed if self._needed_in == self._cleaner.rounds else {}
-        return list(map(str, sorted((holder for holder, phy in needs.items() if phy < end), key=lambda holder: not holder.group)))
-
-    def most_held(self) -> list[tuple[Holder, int]]:
-        return list(islice(self.held.items(), HOLDERS_MAX))
-
-    def report(self) -> dict[str, str]:
-        """For GET_BROKER_RUNTIME_INFO: `topic@group:bytes` of each holder. No name has one of these separators."""
-        if not self.held:
-            return {}
-        return {"trmqRetentionHeld": ",".join(f"{topic}@{group}:{size}" for (topic, group), size in self.most_held())}
+    young = index.min_offset if is_young(index.min_offset) else first_true(index.min_offset, index.max_offset, is_young)
+    last = index.unit(young - 1) if young > index.min_offset else None
+    return 0 if last is None else last[0] + last[1], first_needed(store, topic, queue_id, young)

@@ -1,0 +1,126 @@
+"""Which consumer groups a topic's messages are owed to, and where the first of them starts.
+
+A group subscribes to a topic from its first heartbeat, pop or commit for that topic on, also while it is stopped. The table of offsets
+records that. Readers and broadcasting groups keep their positions themselves, and leave no such record.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+import trio
+
+from trmq.broker.features.feature import BrokerServices
+from trmq.broker.tables.groups import GroupTable
+from trmq.broker.tables.offsets import OffsetTable
+from trmq.broker.tables.topics import TopicTable
+from trmq.common import client_times
+from trmq.message import DLQ_PREFIX, RETRY_PREFIX
+from trmq.runtime.signals import paced
+from trmq.wire.names import is_system_group
+from trmq.wire.retention import TRIAL_GROUP_PREFIX, UNTIL_READ, RetentionRule
+
+BEFORE_ALL_MS = 1
+"""A group that began at this time starts with the first message. 0 would mean an unknown time."""
+LEFT_S = 2 * client_times.HEARTBEAT_S
+"""A running group has dropped a topic when no member has subscribed to it for this long. A new master has heard all members by then."""
+DEPLOYMENT_S = 600.0
+
+
+def can_be_owed(group: str) -> bool:
+    """Whether messages are kept for such a group. They are not for a system group, or for a trial with `trmq consume`."""
+    return not is_system_group(group) and not group.startswith(TRIAL_GROUP_PREFIX)
+
+
+def is_kept_for(topics: TopicTable, group: str, topic: str) -> bool:
+    """Whether the topic's rule names this group, and so keeps the messages for it even if it does not subscribe."""
+    config = topics.get(topic)
+    return config is not None and UNTIL_READ in config.attributes and group in RetentionRule.of(config.attributes).groups
+
+
+def is_first_group(groups: GroupTable, offsets: OffsetTable, group: str, topic: str) -> bool:
+    """Whether this group subscribes to the topic, and no other has done so before."""
+    own_ms = offsets.since_ms(group, topic)
+    if own_ms is None or not can_be_owed(group):
+        return False
+    for other in groups.table:
+        other_ms = offsets.since_ms(other, topic)
+        if other_ms is not None and other_ms < own_ms and can_be_owed(other):
+            return False
+    return True
+
+
+def reads_since_ms(topics: TopicTable, groups: GroupTable, offsets: OffsetTable, group: str, topic: str) -> int | None:
+    """The time from which a group without an offset reads, as `OffsetTable.since_ms`.
+
+    A topic's first group starts with the first message, because nobody has read that yet. So does a group that the topic's rule names.
+    """
+    if is_kept_for(topics, group, topic) or is_first_group(groups, offsets, group, topic):
+        return BEFORE_ALL_MS
+    return offsets.since_ms(group, topic)
+
+
+def kept_offset(offsets: OffsetTable, group: str, topic: str, queue_id: int) -> int:
+    """The offset from which a group needs a queue. The cleaner, the lag, the diagnosis and a drain all use this function.
+
+    A pending reset counts at once. A group without an offset has read nothing, and one that pops needs its lowest message without an ack.
+    """
+    return offsets.query(group, topic, queue_id) or 0
+
+
+class Subscribers:
+    """Lists the subscribers of all topics. It remembers what it has seen of running groups, to tell which topics they have dropped."""
+
+    def __init__(self, broker: BrokerServices) -> None:
+        self._broker = broker
+        self._topics_since: dict[str, tuple[set[str], float]] = {}
+        """By running group: the topics that it subscribes to, and since when it has exactly these."""
+        self._differ_since: dict[str, float] = {}
+        """By group: since when its members have different subscriptions."""
+        self._shared_names: set[str] = set()
+        """The groups whose members have differed for longer than a deployment takes. They are several services under one name, and one
+        of these may be down while another runs."""
+
+    async def watch(self) -> None:
+        """Look at the running groups. Call it in each round of the cleaner."""
+        now = trio.current_time()
+        topics_since: dict[str, tuple[set[str], float]] = {}
+        differ_since: dict[str, float] = {}
+        async for group in paced(list(self._broker.clients.consumers.values())):
+            known = self._topics_since.get(group.name)
+            topics_since[group.name] = known if known and known[0] == group.subscriptions.keys() else (set(group.subscriptions), now)
+            if group.conflicts:
+                differ_since[group.name] = self._differ_since.get(group.name, now)
+        self._topics_since = topics_since
+        self._differ_since = differ_since
+        self._shared_names.update(name for name, since in differ_since.items() if now >= since + DEPLOYMENT_S)
+        self._shared_names = {name for name in self._shared_names if name in self._broker.groups.table}
+
+    async def by_topic(self) -> dict[str, list[str]]:
+        """The groups that each topic's messages are owed to. Topics without one are left out."""
+        offsets = self._broker.offsets
+        found: dict[str, list[str]] = {}
+        seen = set[str]()
+        async for key in paced([*offsets.began, *offsets.table]):
+            topic, _, group = key.rpartition("@")
+            # A group that the limit of groups has removed is still owed its messages. A deleted one has lost its start times.
+            is_deleted = group not in self._broker.groups.table and not offsets.began.get(key)
+            if key not in seen and not is_deleted and can_be_owed(group) and not self._runs_without(group, topic):
+                found.setdefault(topic, []).append(group)
+            seen.add(key)
+        return found
+
+    def _runs_without(self, group: str, topic: str) -> bool:
+        """Whether the group runs, and none of its members will ever move its offsets in this topic."""
+        clients = self._broker.clients
+        running = clients.consumers.get(group)
+        if running is None or group in self._shared_names or topic.startswith((RETRY_PREFIX, DLQ_PREFIX)):
+            return False
+        topics, since = self._topics_since.get(group, (set(), inf))
+        if trio.current_time() < since + LEFT_S or (topic in topics and not running.broadcasting):
+            return False
+        if running.broadcasting:
+            return running.all_broadcast
+        # Only the heartbeat of a push consumer that pulls names all its topics. Others may pop or assign a topic without naming it.
+        names_all_topics = running.is_push and RETRY_PREFIX + group in running.subscriptions
+        return names_all_topics and clients.has_left(group, topic)
