@@ -12,4 +12,6 @@ def test_the_newest_connection_counts_and_nothing_stays_behind() -> None:
     clients.drop("old")
     assert (clients.find_producer("c"), clients.find_producer("renamed")) == ("new", None)
     clients.unregister_producer("p", "new")
-    assert vars(clients) == vars(Clients[str]()) | {name: vars(clients)[name] for name in ("conflicts", "pullers", "on_producer")}
+    assert vars(clients) == vars(Clients[str]()) | {
+        name: vars(clients)[name] for name in ("conflicts", "pullers", "on_producer", "on_variant")
+    }
