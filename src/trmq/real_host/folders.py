@@ -24,14 +24,19 @@ class Folders:
         """New folders whose own names are not durable yet."""
 
     def make(self, full: str) -> None:
-        """Create the folder `full` and its missing parents. They are not durable before `sync`."""
+        """Create the folder `full` and its missing parents. They are not durable before `sync`.
+
+        Only the owner can enter a new root, or a new folder directly in the root. So a new store is private also in a mounted volume.
+        Deeper folders get the usual mode, so that an account which reads an older store can read its new queues too.
+        """
         missing = []
         while full and not os.path.isdir(full):
             missing.append(full)
             full = os.path.dirname(full)
         for folder in reversed(missing):
+            is_private = self._root in (folder, os.path.dirname(folder))
             try:
-                os.mkdir(folder)
+                os.mkdir(folder, 0o700 if is_private else 0o777)
             except FileExistsError:
                 continue  # another thread created it first
             except FileNotFoundError as error:  # this file system allows no new folders

@@ -361,3 +361,14 @@ def test_nobody_waits_for_bytes_that_were_cut_off(disk: RealDisk) -> None:
     assert file.read_at(0, 5) == b"wh"
     assert file.read_at(3, 2) == b""
     file.close()
+
+
+@pytest.mark.skipif(os.name == "nt", reason="Windows has no modes")
+def test_a_new_store_is_private_and_an_existing_folder_keeps_its_mode(tmp_path):
+    (volume := tmp_path / "volume").mkdir()
+    volume.chmod(0o755)
+    for root in tmp_path / "new", volume:
+        RealDisk(root).open("commitlog/00000000000000000000").close()
+        assert (root / "commitlog").stat().st_mode & 0o777 == 0o700
+    assert (tmp_path / "new").stat().st_mode & 0o777 == 0o700
+    assert volume.stat().st_mode & 0o777 == 0o755

@@ -370,7 +370,7 @@ def take_folder(folder: Path) -> RealDisk:
     """Create the folder and lock it. Keep the returned disk for as long as the lock is needed. Raises `ConfigError`."""
     disk = RealDisk(folder)
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(0o700, parents=True, exist_ok=True)
         disk.lock(LOCK)
     except StoreLocked as error:
         holder = str(error).partition(" holds ")[0]
