@@ -66,6 +66,7 @@ SETTINGS = {
     "authorizationEnabled": "true",
     "initAuthenticationUser": json.dumps({"username": ADMIN[0], "password": ADMIN[1]}),
     "innerClientAuthenticationCredentials": '{"accessKey":"brokers","secretKey":"the secret of the brokers"}',
+    "metricsTokenRequired": "false",
     "enablePropertyFilter": "true",
     "duplicateWindowKeys": 10_000,  # full before the warm-up ends
     "transactionTimeOut": 2000,

@@ -7,6 +7,9 @@ services:
     image: localhost/trmq:0.5.0
     pull_policy: never
     environment:
+      # This broker has no users, so its ports below are published only on loopback. Before you change that, give it users:
+      # ../../docs/tasks/users-and-tls.md
+      TRMQ_AUTHENTICATION_ENABLED: "false"
       # The address that clients get for the broker. For clients in other containers of this file, write `trmq`.
       TRMQ_BROKER_IP1: 127.0.0.1
       # The proxy for remoting clients. For clients on other machines, write this machine's address, here and before its ports below.

@@ -3,6 +3,9 @@
 #   export NAMESRV_ADDR=127.0.0.1:9900
 #   docker compose -f deploy/compose/voters.yaml kill n0      # and then: start n0
 #
+# The servers have no users, so their ports are published only on loopback. Before you change that, give them users:
+# ../../docs/tasks/users-and-tls.md
+#
 # The brokers announce their services' names, which only containers can look up. So clients on the host go through the proxy.
 # A client in another container of this file takes "names0:9876;names1:9876" for its name servers.
 # No server joins another's network: after a reboot, Docker may start them in the wrong order, and does not try again.
@@ -30,33 +33,33 @@ x-voter: &voter
 services:
   n0:
     <<: *voter
-    command: serve --voter=n0 --set=brokerIP1=n0
+    command: serve --no-users --voter=n0 --set=brokerIP1=n0
     ports: ["127.0.0.1:10911:10911", "127.0.0.1:5557:5557"]  # for tools that name one broker; metrics and probes
     volumes: [n0:/var/lib/trmq, backups:/var/backups/trmq]
   n1:
     <<: *voter
-    command: serve --voter=n1 --set=brokerIP1=n1
+    command: serve --no-users --voter=n1 --set=brokerIP1=n1
     ports: ["127.0.0.1:10921:10911", "127.0.0.1:5558:5557"]
     volumes: [n1:/var/lib/trmq, backups:/var/backups/trmq]
   n2:
     <<: *voter
-    command: serve --voter=n2 --set=brokerIP1=n2
+    command: serve --no-users --voter=n2 --set=brokerIP1=n2
     ports: ["127.0.0.1:10931:10911", "127.0.0.1:5559:5557"]
     volumes: [n2:/var/lib/trmq, backups:/var/backups/trmq]
   names0:
     <<: *server
-    command: namesrv --metrics-port=5557
+    command: namesrv --no-users --metrics-port=5557
     ports: ["127.0.0.1:5560:5557"]
     volumes: [names0:/var/lib/trmq]
   names1:
     <<: *server
-    command: namesrv --metrics-port=5557
+    command: namesrv --no-users --metrics-port=5557
     ports: ["127.0.0.1:5561:5557"]
     volumes: [names1:/var/lib/trmq]
   proxy:
     <<: *server
     # For clients on other machines, write this machine's address after --advertise, and before the ports below.
-    command: proxy --grpc-port=8081 --remoting-port=9900 --advertise=127.0.0.1 --metrics-port=5557
+    command: proxy --no-users --grpc-port=8081 --remoting-port=9900 --advertise=127.0.0.1 --metrics-port=5557
     depends_on: [n0, n1, n2]
     environment: {NAMESRV_ADDR: *names}
     ports:

@@ -30,7 +30,7 @@ RUN groupadd --gid 10001 trmq \
     && install -d -o trmq -g trmq -m 750 /var/lib/trmq /var/backups/trmq \
     && /opt/trmq/image/apache-layout
 # The default folder of each server is in HOME, the volume. The other variables override a configuration file: they let each server listen
-# on all addresses, and answer the health check.
+# on all addresses, and answer the health check. So trmq's own commands start only with users, or with --no-users.
 ENV PATH=/opt/trmq/bin:/usr/local/bin:/usr/bin:/bin \
     HOME=/var/lib/trmq \
     ROCKETMQ_HOME=/home/rocketmq/rocketmq-5.5.1 \

@@ -4,5 +4,6 @@ global:
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: trmq
+    # authorization: {credentials_file: metrics-token}  # for servers with users: a file with their metricsToken
     static_configs:
       - targets: ["127.0.0.1:5557"]  # the metrics port of each broker, name server and controller

@@ -26,6 +26,7 @@ from pathlib import Path
 import trmq.sync
 from support.waiting import NotInTime, now_ms, wait_until
 from trmq.config.client_file import load_client
+from trmq.credentials import Credentials
 
 from . import jvm, network
 from .applications import Application, program
@@ -51,7 +52,8 @@ class Shop(Application):
         address = ";".join(f"{host}:{port}" for host in {"beside": ["127.0.0.1"], "floating": [FLOATING]}.get(way, machines))
         file, ca_file = load_client(cluster.applications_file, {}).config, cluster.folder / "applications/ca.pem"
         ways = ("sync", "selector") if client == "java" else ("sync",)
-        arguments = [str(PAUSE_MS), ",".join(ways), file.access_key, file.secret_key]
+        user = file.client_user or Credentials("anybody", "unchecked")  # the programs need one, and a cluster without users ignores it
+        arguments = [str(PAUSE_MS), ",".join(ways), user.access_key, user.secret_key]
         if has_tls and way != "beside":
             keys = "enable=true", "test.mode.enable=false", "client.authServer=true", f"client.trustCertPath={ca_file}"
             prefix = [*prefix, "env", f"JAVA_TOOL_OPTIONS={' '.join(f'-Dtls.{key}' for key in keys)}"]

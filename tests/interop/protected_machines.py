@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 import random
+import ssl
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from itertools import cycle, islice
+from http.client import HTTPConnection, HTTPSConnection
+from itertools import cycle, islice, product
 from pathlib import Path
 
 from process.server import CLEAN_ENV
-from support.releases import COMMITS, source_of
+from support.releases import COMMITS, LAST_RELEASE, source_of
 from support.waiting import now_ms, wait_until
 from trmq.wire.codes import RequestCode, ResponseCode
 
 from .applications import program
-from .each_request import FIELDS, NAME_SERVER, PROXY_NAMES, Peer, each_request, harmful_request
+from .each_request import FIELDS, NAME_SERVER, PROXY_NAMES, WITHOUT_TLS, Peer, each_request, harmful_request
+from .logins import INSTALL
 from .lost_machine import LOOK_S, PATIENCE_S, QUEUES, Shop
 from .lost_machine_judge import Seen, seen_by
-from .machine_pages import LATER, blocks, later
-from .whole_machines import Machine, WholeMachines, play
+from .machine_pages import LATER, blocks, later, refused
+from .whole_machines import READY, Machine, WholeMachines, play
 
-UNPROTECTED_RELEASE = COMMITS["0.4.0"]
-PROTECT = "Protect an older cluster"
+TOKEN_LINE = "authorization: {credentials_file: metrics-token}"
 ATTACKS = (
     RequestCode.WIPE_WRITE_PERM_OF_BROKER,
     RequestCode.REGISTER_BROKER,
@@ -71,38 +73,86 @@ def takes_a_strangers_change(cluster: WholeMachines) -> list[bool]:
     return [answer.code == ResponseCode.SUCCESS for answer in answers]
 
 
-def install_old_release(cluster: WholeMachines) -> Path:
-    """Release 0.4 writes the files, and runs on the machines. Returns its source."""
-    old = source_of(UNPROTECTED_RELEASE, cluster.home)
-    init = [sys.executable, "-m", "trmq", "cluster", "init", *(machine.name for machine in cluster)]
+def install_old_release(cluster: WholeMachines, *options: str, commit: str = LAST_RELEASE) -> Path:
+    """That release writes the files with these `options`, and runs on the machines. Returns its source."""
+    old = source_of(commit, cluster.home)
+    init = [sys.executable, "-m", "trmq", "cluster", "init", *(machine.name for machine in cluster), *options]
     subprocess.run(init, cwd=cluster.home, env=CLEAN_ENV | {"PYTHONPATH": str(old)}, check=True, stdout=subprocess.DEVNULL)
     for machine in cluster:
         machine.source = old
-    cluster.type("trmq cluster roll --start-empty")  # that release does not note that a folder is new
+        cluster.give_folder(machine)
+        machine.start()
+    for machine in cluster:
+        machine.server.line(READY)
+    cluster.wait_until_healthy()
     return old
 
 
+def scrapes(cluster: WholeMachines, token: str = "", scheme: str = "http") -> set[int]:
+    """The statuses with which the brokers and proxies of all machines answer a scrape."""
+    tls = ssl.create_default_context(cafile=cluster.folder / "operator/ca.pem")
+    statuses = set()
+    for machine, port in product(cluster, WITHOUT_TLS):
+        connection = HTTPSConnection(machine.name, port, context=tls) if scheme == "https" else HTTPConnection(machine.name, port)
+        with closing(connection):
+            connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"} if token else {})
+            statuses.add(connection.getresponse().status)
+    return statuses
+
+
 def upgrade(cluster: WholeMachines) -> None:
-    """A cluster of release 0.4 is upgraded, and then protected. The applications' proxy and one Python program stay on that release."""
+    """One roll upgrades a cluster of the last release. The applications' proxy and one Python program stay on that release."""
     old = install_old_release(cluster)
     cluster.start_proxy(source=old)
     with ExitStack() as stack:
-        shops = [open_shop(cluster, stack, *shop) for shop in (("java", "beside"), ("java", "names"), ("python", "beside"))]
+        ways = ("java", "beside"), ("java", "names"), ("go", "beside"), ("python", "beside")
+        shops = [open_shop(cluster, stack, *shop) for shop in ways]
         shops.append(open_shop(cluster, stack, "python", "names", prefix=["env", f"PYTHONPATH={old}"]))
         began = now_ms()
-        assert "clusterAuthenticationEnabled=true" in later(cluster, "trmq ha status --strict")
-        later(cluster, *blocks("tasks/upgrade.md", "Upgrade the machines"))
-        assert takes_a_strangers_change(cluster) == [True] * 3, "the files keep their meaning"
-        assert "clusterAuthenticationEnabled=true" in later(cluster, "trmq ha status --strict")
-        later(cluster, *blocks(LATER, PROTECT))
+        assert TOKEN_LINE in cluster.type("trmq cluster roll --dry-run")
+        token = (cluster.folder / "operator/metrics-token").read_text().strip()
+        assert scrapes(cluster) == scrapes(cluster, token) == {200}, "Prometheus can get the token before the upgrade"
+        announcement, _, _ = later(cluster, *blocks("tasks/upgrade.md", "Upgrade the machines")).partition(": restarting")
+        assert [machine.source for machine in cluster] == [None] * 3
+        assert TOKEN_LINE in announcement
+        assert scrapes(cluster, token) == scrapes(cluster, token, "https") == {200}
+        assert scrapes(cluster) == {401}
+        assert TOKEN_LINE not in cluster.type("trmq cluster roll")
         assert takes_a_strangers_change(cluster) == [False] * 3
         assert "advice" not in later(cluster, "trmq ha status --strict")
+        assert "java-names-plain" in cluster.type(f"PYTHONPATH={old} trmq topic list -c {cluster.applications_file}")
         slave = next(machine.name for machine in cluster if machine.name != cluster.master_of("a"))
         cluster.replace(slave)
         later(cluster, *blocks(LATER, "Replace a machine"))
         assert not any(one.failed for one in seen_since(shops, began).values())
         force_a_switch(cluster)
         seen_since(shops, began)
+
+
+def upgrade_without_users(cluster: WholeMachines) -> None:
+    """The last release's files say nothing about users. A first roll fails after it has installed this release, and leaves none down."""
+    install_old_release(cluster, "--no-users")
+    with ExitStack() as stack:
+        shops = [open_shop(cluster, stack, client, "names") for client in ("java", "python")]
+        began = now_ms()
+        assert "authenticationEnabled=false" in refused(cluster, f"trmq cluster roll --run '{INSTALL}; false'")
+        assert [machine.source for machine in cluster].count(None) == 1
+        cluster.wait_until_healthy()
+        assert TOKEN_LINE not in later(cluster, *blocks("tasks/upgrade.md", "Upgrade the machines"))
+        assert [machine.source for machine in cluster] == [None] * 3
+        assert scrapes(cluster) == {200}
+        assert not any(one.failed for one in seen_since(shops, began).values())
+
+
+def upgrade_from_0_4(cluster: WholeMachines) -> None:
+    """Release 0.4 has name servers that check nobody, and its files do not ask for that. One roll switches it on."""
+    install_old_release(cluster, commit=COMMITS["0.4.0"])
+    with ExitStack() as stack:
+        shops = [open_shop(cluster, stack, client, "names") for client in ("java", "python")]
+        began = now_ms()
+        later(cluster, *blocks("tasks/upgrade.md", "Upgrade the machines"))
+        assert takes_a_strangers_change(cluster) == [False] * 3
+        assert not any(one.failed for one in seen_since(shops, began).values())
 
 
 def force_a_switch(cluster: WholeMachines) -> None:
@@ -184,9 +234,9 @@ def faults(cluster: WholeMachines) -> None:
         assert "Traceback" not in log.read_text(errors="replace"), log
 
 
-STORIES = each_request, upgrade, faults
+STORIES = each_request, upgrade, upgrade_without_users, upgrade_from_0_4, faults
 
 if __name__ == "__main__":
-    for client in {"upgrade": ["java"], "faults": ["java", "go", "grpc"]}.get(sys.argv[1], ()):
+    for client in {"each_request": [], "upgrade": ["java", "go"], "faults": ["java", "go", "grpc"]}.get(sys.argv[1], ["java"]):
         program(client)  # it needs the machine's network
     play(STORIES)

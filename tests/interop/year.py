@@ -13,7 +13,7 @@ from trmq.config.client_file import load_client
 from .applications import program
 from .lost_machine import Shop
 from .machine_pages import BACKUPS, blocks, is_refused, later, refused, shown_certificate
-from .protected_machines import install_old_release, open_shop, seen_since, wait_until_working
+from .protected_machines import install_old_release, open_shop, scrapes, seen_since, wait_until_working
 from .whole_machines import WholeMachines, play
 
 TASKS = {
@@ -22,7 +22,6 @@ TASKS = {
     "3. Start": "three-machines",
     "Add an application": "users",
     "Upgrade the machines": "upgrade",
-    "Protect an older cluster": "maintain-machines",
     "Add machines": "change-voters",
     "Remove machines": "change-voters",
     "Replace a machine": "maintain-machines",
@@ -98,11 +97,12 @@ def add_an_application(this: Year) -> None:
 
 
 def upgrade(this: Year) -> None:
-    (backup,) = re.findall(r"`(ssh [^`]* store backup [^`]*)`", section("tasks/upgrade.md"))
-    assert "the backup is done" in this.type("the backup before an upgrade", backup)
+    (backup,) = re.findall(r"`(ssh [^`]* start trmq-backup)`", section("tasks/upgrade.md"))
+    this.type("the backup before an upgrade", backup)
+    (taken,) = this.cluster["mq1"].path(BACKUPS).glob("mq1-*")
+    shutil.rmtree(taken)  # the restore takes the later one
     this.type("Upgrade the machines")
     assert [machine.source for machine in this.cluster] == [None] * 3
-    this.type("Protect an older cluster")
 
 
 def grow_and_shrink(this: Year) -> None:
@@ -139,6 +139,7 @@ def change_secrets_and_certificates(this: Year) -> None:
     assert not is_refused(cluster, old.inner_credentials)
     this.type("A new secret for the brokers")
     assert is_refused(cluster, old.inner_credentials)
+    assert scrapes(cluster, old.metrics_token) == {200}
     before = shown_certificate(cluster, cluster["mq3"], 9876)
     assert "restarting" not in this.type("Renew the certificates")
     assert before not in {shown_certificate(cluster, cluster["mq3"], port) for port in (8081, 9876, 9900, 9910, 10911, 10913)}

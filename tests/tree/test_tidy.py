@@ -172,6 +172,7 @@ SHELL_MODULES = {
     "replica/standing/group_file.py",
     "replica/standing/lost_tail.py",
     "route/broker_requests.py",
+    "route/broker_users.py",
     "route/config_requests.py",
     "route/master_notices.py",
     "route/controller_client.py",

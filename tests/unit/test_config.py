@@ -332,6 +332,6 @@ def test_a_change_of_the_configuration_has_a_length() -> None:
 def test_keys_that_an_earlier_release_took_still_start_a_server() -> None:
     loaded = load_broker("metricsExporterType=PROM\ntls.test.mode.enable=true", flags={"enableControllerInNamesrv": "false"})
     assert [warning.split()[3] for warning in loaded.warnings] == ["tls.test.mode.enable=true"]
-    assert len(load_namesrv(flags={"authenticationEnabled": "false", "defaultMessageRequestMode": "pull"}).unneeded) == 2
-    with pytest.raises(ConfigError, match="authenticationEnabled"):
-        load_namesrv(flags={"authenticationEnabled": "true"})
+    assert len(load_namesrv(flags={"authorizationEnabled": "false", "defaultMessageRequestMode": "pull"}).unneeded) == 2
+    with pytest.raises(ConfigError, match="authorizationEnabled"):
+        load_namesrv(flags={"authorizationEnabled": "true"})

@@ -8,7 +8,8 @@ from steps import DEPLOY, ELECTION_TIMEOUT_MS, eventually, run, say, step
 
 CHART = DEPLOY / "helm" / "trmq"
 (TAG,) = re.findall(r"(?m)^appVersion: (\S+)", (CHART / "Chart.yaml").read_text())
-VALUES = f"antiAffinity=preferred,broker.resources.requests.cpu=200m,broker.config.voterElectionTimeoutMs={ELECTION_TIMEOUT_MS}"
+SMALL = f"antiAffinity=preferred,broker.resources.requests.cpu=200m,broker.config.voterElectionTimeoutMs={ELECTION_TIMEOUT_MS}"
+VALUES = f"{SMALL},protection=off"  # the client has no user
 PODS = "/api/v1/namespaces/default/pods"
 POD_COUNT = 5
 

@@ -6,7 +6,7 @@ import ssl
 import textwrap
 import time
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import application
 import rack
@@ -170,7 +170,8 @@ def newest_backup(machine: str) -> str:
 
 
 def last_backup(machine: str) -> float:
-    with urlopen(f"http://{machine}:5557/metrics", timeout=30) as answer:
+    token = (CLUSTER / "operator/metrics-token").read_text().strip()
+    with urlopen(Request(f"http://{machine}:5557/metrics", headers={"Authorization": f"Bearer {token}"}), timeout=30) as answer:
         values = re.findall(rf"(?m)^{BACKUP_METRIC}\b.* (\S+)$", answer.read().decode())
     assert values, f"{machine} lacks {BACKUP_METRIC}"
     return float(values[0])

@@ -13,18 +13,17 @@ antiAffinity: required
 # With `required`, a pod waits if its zone is full or the nodes have no zone. A disk stays in its zone, so choose it only at the installation.
 zoneSpread: preferred
 
-# Protects a release whose brokers have users (authenticationEnabled=true):
-#   * The name servers take changes only from the servers and the operator. They get the brokers' users, and the proxy the brokers' secret.
-#   * The brokers get consoleLoginRequired=true.
-# Your own keys in `config`, `env` and `envSecret` win over these, but only `off` opens the name servers. The image must be 0.5.0 or newer.
+# `auto` and `on` protect the release: clients and the console need a user, the name servers take changes only from the servers and the
+# operator, and metrics need a token. If you give the brokers no users (authenticationEnabled), the chart generates them in the Secret
+# RELEASE-generated-users. `auto` refuses to do that for a release that runs without users, because its clients have none.
+# `off` starts all servers with --no-users. Brokers to which you have given users still check them.
 #
-# `auto` protects a new release as soon as an installation or an upgrade finds users. A release that was installed without this value, or
-# with `off`, stays as it is until you set `on`.
-# `helm template` and Argo CD cannot read the cluster, so there `auto` means `off`: set `on`.
+# `helm template` and Argo CD cannot read the cluster, so there `auto` means `on`. They also draw other passwords each time, which
+# Kubernetes then refuses. So with them, create the Secret yourself.
 #
 # The chart finds the users in broker.envSecret, broker.env and broker.config, but not in a file such as that of tls.config.file.
 # Create the Secret first, or set `on`. Spell its variables with underscores, as below: another spelling needs Helm to read the Secret.
-#   TRMQ_AUTHENTICATION_ENABLED, TRMQ_SIGNATURE_NONCE_REQUIRED
+#   TRMQ_AUTHENTICATION_ENABLED, TRMQ_SIGNATURE_NONCE_REQUIRED, TRMQ_METRICS_TOKEN
 #   TRMQ_INIT_AUTHENTICATION_USER, TRMQ_SECOND_INIT_AUTHENTICATION_USER
 #   TRMQ_INNER_CLIENT_AUTHENTICATION_CREDENTIALS, TRMQ_SECOND_INNER_CLIENT_AUTHENTICATION_CREDENTIALS
 protection: auto
@@ -127,7 +126,7 @@ console:  # without access control, everybody who reaches it can read and send m
   allowChanges: false  # without access control, everybody who reaches it can also change topics, groups, offsets and masters
   allowDeletions: false  # like allowChanges; they can also purge and delete topics, and change their retention
   readOnly: false  # it refuses every change, also sending
-  envSecret: ""  # with access control: TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY
+  envSecret: ""  # with users of your own: TRMQ_ACCESS_KEY and TRMQ_SECRET_KEY
   filesSecret: ""
   resources:
     requests: {cpu: 50m, memory: 128Mi}

@@ -1,8 +1,8 @@
 """`Bindings`: the bindings that any process has declared.
 
 A binding is the name of an empty topic. Brokers save and replicate their topics, retention leaves them, and a name server lists them for
-everybody. Rejected: messages, because they expire and a sender may have no right to read; and the name servers' key-value table, because
-it is not replicated.
+each user of a queue. Rejected: messages, because they expire and a sender may have no right to read; and the name servers' key-value table,
+because it is not replicated.
 """
 
 from __future__ import annotations

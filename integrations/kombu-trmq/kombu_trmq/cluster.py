@@ -56,7 +56,7 @@ class Cluster:
             self._known.add(topic)
 
     def topics(self) -> list[str]:
-        """The topics of this client's namespace. A name server lists them, and checks no rights."""
+        """The topics of this client's namespace that a name server lists for its user."""
         if not (topics := self._mq.admin.topics()):  # each broker has some of its own
             raise trmq.ConnectionLost("no broker is registered at the name server")
         namespace = self._options.get("connect", {}).get("namespace", "")

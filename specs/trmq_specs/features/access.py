@@ -7,7 +7,8 @@ master has answered it with success and without a warning. Until then, a broker 
 permissions or the new ones.
 
 With `clusterAuthenticationEnabled`, a name server accepts a request that changes its data only from two users: the brokers' own user
-(`innerClientAuthenticationCredentials`), and the operator (`initAuthenticationUser`).
+(`innerClientAuthenticationCredentials`), and the operator (`initAuthenticationUser`). The exception is a proxy's report that it does not
+reach a master, which any user may send.
 
 The clauses of this page are based on the description of Apache RocketMQ's access control in ref:features#5.1, #5.2.
 
@@ -18,7 +19,7 @@ The clauses of this page are based on the description of Apache RocketMQ's acces
 - Access control (users and their policies) does not keep network traffic secret, and does not prove that an answer really comes from the
   server. Both need TLS.
 - While a slave or a former master is cut off from the rest of its broker group, it may not know that a user has been changed.
-- Routes, the names of topics and the addresses of brokers are not secret. A name server gives them to every client that asks.
+- The addresses of brokers are not secret, nor is the route of a topic. A name server gives them to every client that asks.
 """
 
 from __future__ import annotations

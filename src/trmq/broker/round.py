@@ -32,6 +32,7 @@ from .features.timers.handing_back import hand_back
 from .membership.failover.roles import ElectedRoles
 from .membership.naming.addresses import follow_names
 from .membership.naming.new_group import await_users
+from .membership.naming.reply_marks import follow_other_masters
 from .membership.naming.roster import beside_registration, write_last_entry
 from .membership.naming.unfinished import find_unfinished
 from .membership.roles.loading import refit_tables
@@ -271,6 +272,8 @@ class Rounds:
         beside = partial(beside_registration, round_, partial(find_unfinished, self._opened), partial(follow_names, self._opened))
         if broker.config.await_users_of:
             await nursery.start(await_users, round_)
+        if broker.guard.marks_requests and not broker.is_slave and broker.configured.origins["bindRepliesToUser"] == "default":
+            nursery.start_soon(follow_other_masters, round_)
         await broker.registration.run(round_.remoting, broker.public_address, beside)
 
     async def _leave(self, round_: Round, role: Role) -> None:

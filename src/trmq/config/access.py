@@ -15,8 +15,10 @@ from .server import ServerConfig
 FIRST_USER = ("username", "password")
 """The members of the JSON object in initAuthenticationUser."""
 CLUSTER_AUTHENTICATION = (
-    "name servers and controllers accept changes only from the users in innerClientAuthenticationCredentials and initAuthenticationUser"
+    "name servers and controllers accept changes only from the users in innerClientAuthenticationCredentials and initAuthenticationUser, "
+    "and name servers list topics only for users"
 )
+DECLINED = "beyond loopback, a server without users starts only with an explicit false, or with --no-users"
 OF_NAME_SERVER = (
     "cluster_authentication_enabled",
     "inner_client_authentication_credentials",
@@ -26,6 +28,10 @@ OF_NAME_SERVER = (
     "signature_nonce_required",
 )
 """The attributes that a name server in a broker's process takes from the broker."""
+
+
+WITH_USERS = attrs.Factory(lambda self: self.authentication_enabled, takes_self=True)
+"""The default of a protection that is on exactly if users are."""
 
 
 def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tuple[Credentials, ...]:
@@ -38,12 +44,18 @@ def accepted(first: str, second: str, names: tuple[str, str] = INNER_USER) -> tu
 
 @attrs.frozen(kw_only=True)
 class AccessConfig(ServerConfig):
-    authentication_enabled: bool = f.flag(False, "each request must be signed by a user, except those in authenticationWhitelist")
+    authentication_enabled: bool = f.flag(
+        False, f"each request must be signed by a user, except those in authenticationWhitelist; {DECLINED}"
+    )
     authorization_enabled: bool = f.flag(False, "a user may do only what its policies allow")
     cluster_authentication_enabled: bool = f.flag(
-        False, f"{CLUSTER_AUTHENTICATION}; in a broker's file, this applies to the name server that `trmq serve` runs"
+        WITH_USERS,
+        f"{CLUSTER_AUTHENTICATION}; in a broker's file, this applies to the name server that `trmq serve` runs; "
+        "default: as authenticationEnabled",
     )
-    console_login_required: bool = f.flag(False, "each console of this cluster shows its pages only after a login")
+    console_login_required: bool = f.flag(
+        WITH_USERS, "each console of this cluster shows its pages only after a login; default: as authenticationEnabled"
+    )
     init_authentication_user: str = f.credentials(
         FIRST_USER, 'the operators\' Super user, who may do everything: {"username":"...","password":"..."}'
     )
@@ -73,13 +85,19 @@ class AccessConfig(ServerConfig):
         False, "refuse signatures that can be replayed; only trmq's clients send signatures that cannot be replayed"
     )
     bind_replies_to_user: bool = f.flag(
-        False, "in request-reply, deliver a reply only to the user who sent the request; all brokers must support this setting"
+        WITH_USERS,
+        "in request-reply, deliver a reply only to the user who sent the request; default: as authenticationEnabled, while all masters of "
+        "the cluster are trmq brokers with users",
     )
     admin_listen_port: int = f.whole(0, "the only port that serves the requests in adminRequests; 0: all ports serve them", 0, 65535)
     admin_bind_address: str = f.text("", "address on which adminListenPort listens; empty: bindAddress")
     admin_requests: str = f.codes(
         "request codes that only adminListenPort serves; empty: all requests that change something, and all requests about users"
     )
+
+    @property
+    def checks_users(self) -> bool:
+        return self.authentication_enabled
 
     @property
     def name_server_values(self) -> dict[str, Any]:

@@ -8,8 +8,13 @@ from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 
 from . import fields as f
-from .access import CLUSTER_AUTHENTICATION, FIRST_USER, accepted
+from .access import CLUSTER_AUTHENTICATION, DECLINED, FIRST_USER, accepted
 from .server import ServerConfig, buffer_bytes
+
+
+def _has_users(config: ControllerConfig) -> bool:
+    """Whether the configuration is that of a cluster with users. The servers' user alone is given before any server checks it."""
+    return bool(config.inner_client_authentication_credentials and (config.init_authentication_user or config.authentication_enabled))
 
 
 @attrs.frozen(kw_only=True)
@@ -32,7 +37,7 @@ class ControllerConfig(ServerConfig):
         False, "elect a broker outside the SyncStateSet if no broker in the set is alive; the elected broker may lack messages"
     )
     notify_broker_role_changed: bool = f.flag(True, "tell the brokers about a new master at once; else they learn it when they next ask")
-    cluster_authentication_enabled: bool = f.flag(False, CLUSTER_AUTHENTICATION)
+    authentication_enabled: bool = f.flag(False, f"the brokers have users; see clusterAuthenticationEnabled; {DECLINED}")
     controller_authentication_enabled: bool = f.flag(
         False, "like clusterAuthenticationEnabled, but only for a controller, and initAuthenticationUser is not accepted"
     )
@@ -49,8 +54,17 @@ class ControllerConfig(ServerConfig):
     second_init_authentication_user: str = f.credentials(
         FIRST_USER, "a second value of initAuthenticationUser that is accepted too, while you change that setting"
     )
+    cluster_authentication_enabled: bool = f.flag(
+        attrs.Factory(_has_users, takes_self=True),
+        f"{CLUSTER_AUTHENTICATION}; default: true with innerClientAuthenticationCredentials and either initAuthenticationUser or "
+        "authenticationEnabled=true",
+    )
     signature_nonce_required: bool = f.flag(False, "with clusterAuthenticationEnabled: refuse signatures that can be replayed")
     buffer_bytes_max: int = buffer_bytes(256 << 20)
+
+    @property
+    def checks_users(self) -> bool:
+        return self.cluster_authentication_enabled or self.controller_authentication_enabled
 
     @property
     def inner_credentials(self) -> Credentials | None:

@@ -99,7 +99,7 @@ def copies(default: str, doc: str) -> Any:
     return _field(default, doc, Copies, "a whole number from 1 to 999, or all", _check_that(bool), form="(?i:all)|[0-9]{1,3}")
 
 
-def flag(default: bool, doc: str, *, key: str | None = None) -> Any:
+def flag(default: Any, doc: str, *, key: str | None = None) -> Any:
     return _field(default, doc, bool, "true or false", key=key)
 
 

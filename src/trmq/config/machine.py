@@ -5,6 +5,7 @@ A file with `machines` and `machineName` runs a whole machine. One with only `ma
 
 from __future__ import annotations
 
+import hmac
 import re
 
 import attrs
@@ -126,6 +127,11 @@ class MachineConfig(ProxyConfig):
         return None
 
 
+def derived_metrics_token(brokers: Credentials) -> str:
+    """A machine's default metricsToken. All machines have the brokers' secret, and so agree on it without a line in their files."""
+    return hmac.digest(brokers.secret_key.encode(), b"metricsToken", "sha256").hex()[:40]
+
+
 def derived_keys(config: MachineConfig, listen_port: int) -> dict[str, object]:
     """The defaults that follow from `machines`, by key. Every other source overrides them.
 
@@ -144,6 +150,8 @@ def derived_keys(config: MachineConfig, listen_port: int) -> dict[str, object]:
         return keys | {"bindAddress": "127.0.0.1", "proxyBesideApplication": True}
     if config.standby_hosts:
         keys["standbyPeers"] = peers(config.standby_hosts)
+    if config.authentication_enabled and (secret := config.inner_credentials) is not None:
+        keys["metricsToken"] = derived_metrics_token(secret)
     own = config.own_host
     # The servers listen on all addresses, not only on that of the machine's name. Debian resolves a machine's own name to 127.0.1.1, and a
     # floating address comes and goes.

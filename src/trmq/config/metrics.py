@@ -1,4 +1,4 @@
-"""`MetricsConfig`: the keys of monitoring, which all servers have. Only `metricsPort` is not Apache's."""
+"""`MetricsConfig`: the keys of monitoring, which all servers have. Apache lacks `metricsPort` and the token."""
 
 from __future__ import annotations
 
@@ -21,6 +21,11 @@ class MetricsConfig(TlsConfig):
     )
     metrics_prom_exporter_port: int = f.whole(5557, "port of /metrics if metricsExporterType is PROM and metricsPort is -1", 0, 65535)
     metrics_prom_exporter_host: str = f.text("", "address of the metrics port; empty: the server's address")
+    metrics_token: str = f.password(
+        "the bearer token that a scrape of /metrics must show; on a machine of `trmq cluster init`, it is derived from the brokers' secret",
+        key="metricsToken",
+    )
+    metrics_token_required: bool = f.flag(True, "false: serve /metrics to everybody, although the server has users or a metricsToken")
     metrics_label: str = f.text("", "labels of all metrics, as name:value,name:value")
     metrics_label_extra: str = f.text(
         "", "more labels in the form of metricsLabel; the Helm chart uses this setting, so that metricsLabel stays free for you"
@@ -32,6 +37,16 @@ class MetricsConfig(TlsConfig):
     )
     metric_grpc_exporter_interval_in_mills: int = f.whole(60_000, "ms between two exports to the OTLP collector", 1, f.LONG_MAX)
     metric_grpc_exporter_time_out_in_mills: int = f.whole(3000, "timeout in ms of a request to the OTLP collector", 1, f.LONG_MAX)
+
+    @property
+    def checks_users(self) -> bool:
+        """Whether access control is on. Each kind of server has its own keys for that."""
+        return False
+
+    @property
+    def guards_metrics(self) -> bool:
+        """Whether a scrape must show metricsToken. If there is none, every scrape is refused."""
+        return self.metrics_token_required and (self.checks_users or bool(self.metrics_token))
 
     @property
     def exporter(self) -> str:

@@ -1,7 +1,8 @@
 """`Api`: the web console's HTTP routes below /api/. It decides as which user each request runs, and turns errors into JSON.
 
-A GET route shows what the `Watcher` has sampled, or fetches it as the console's own user. A POST route opens a client as the
-*visitor*: the user who has logged in. So the brokers check that user's rights to messages, users, a broker's page, and each change.
+A GET route shows what the `Watcher` has sampled, or fetches it as the console's own user. If a login is required, it shows only the
+topics and groups that the *visitor* may see: the user who has logged in. A POST route opens a client as the visitor.
+So the brokers check that user's rights to messages, users, a broker's page, and each change.
 
 If the console requires a login, `routes` protects every route that is not in `PUBLIC`. So a new route needs no step of its own.
 """
@@ -27,6 +28,7 @@ from trmq.client.internals import note_changes
 from trmq.cluster_ops.survey.reports import is_denial
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError, MessageIllegal, RouteNotFound, TrmqError
+from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
 from . import actions, brokers, messages, topic_actions, users, views, whereabouts
 from .browse import Browse, browse
@@ -34,6 +36,7 @@ from .fields import FilledText
 from .logins import Logins
 from .password_check import Connect, PasswordCheck
 from .switches import Switches
+from .visitor_view import seen_by, topic_page
 from .watcher import NO_BROKER_YET, Watcher
 
 logger = logging.getLogger("trmq.console")
@@ -46,7 +49,10 @@ CLIENTS_MAX = 8
 """The most clients that are open for visitors at once. Further requests wait."""
 PUBLIC = frozenset({"session", "login"})
 """The routes that the login form needs."""
-NO_USERS = "nobody can log in, because the brokers have no users: turn on access control, or start the console without --require-login"
+NO_USERS = (
+    "nobody can log in, because the brokers have no users: turn on access control, or start the console without --require-login, and "
+    "beyond loopback with --no-users"
+)
 T = TypeVar("T")
 A = TypeVar("A", bound=actions.Action)
 U = TypeVar("U", bound=users.OfUser)
@@ -89,7 +95,7 @@ class Api:
             "topic-names": partial(self._sampled, views.topic_names),
             "groups": partial(self._sampled, views.groups),
             "topic": self._topic,
-            "group": partial(self._fetched, views.group),
+            "group": self._group,
         }
         posts: dict[str, Handler] = {
             "login": self._login,
@@ -148,10 +154,13 @@ class Api:
         if self._requires_login and not self._watcher.picture.guarded:
             logger.warning(NO_USERS)
 
+    def _visible_names(self, request: Request) -> VisibleNames:
+        return self._logins.visible_names(_token(request)) if self._requires_login else ALL_NAMES
+
     async def _sampled(self, view: Callable[[Watcher], object], request: Request) -> object:
         """Serve a view of the watcher's samples. A new visitor may wait a moment for new ones."""
         await self._watcher.visit()
-        return view(self._watcher)
+        return view(seen_by(self._visible_names(request), self._watcher))
 
     async def _fetched(self, view: Callable[[Watcher, str], Awaitable[object]], request: Request) -> object:
         """Serve a view of the topic or group in the parameter `name`. The console's own user asks the brokers for it."""
@@ -159,16 +168,24 @@ class Api:
         if not self._watcher.broker_answered.is_set():  # a broker that has just started may require a login
             raise HTTPException(503, NO_BROKER_YET)
         await self._watcher.visit()
-        return await view(self._watcher, name)
+        return await view(seen_by(self._visible_names(request), self._watcher), name)
 
     async def _topic(self, request: Request) -> object:
         """Serve the page of a topic. `may_delete` says whether it offers the changes that can lose messages."""
+        names = self._visible_names(request)
+        if not names.shows_topic(_name(request)):
+            raise HTTPException(403, "your user has no permission on this topic")
 
         async def view(watcher: Watcher, name: str) -> object:
-            found = await views.topic(watcher, name)
+            found = topic_page(names, await views.topic(watcher, name))
             return found | {"may_delete": self._switches.refusal_to_delete(watcher.picture.all_authorize) is None}
 
         return await self._fetched(view, request)
+
+    async def _group(self, request: Request) -> object:
+        if not self._visible_names(request).shows_group(_name(request)):
+            raise HTTPException(403, "your user has no permission on this consumer group")
+        return await self._fetched(views.group, request)
 
     async def _as_visitor(
         self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None

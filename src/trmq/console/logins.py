@@ -15,6 +15,7 @@ from starlette.exceptions import HTTPException
 
 from trmq.common.guesses import Guesses
 from trmq.credentials import Credentials
+from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
 from .password_check import PasswordCheck, Verdict
 
@@ -42,6 +43,7 @@ class _Login:
     recheck_at: float
     accepted_by: str | None
     """The address of the broker that has accepted the password last."""
+    names: VisibleNames
     checking: trio.Lock = attrs.Factory(trio.Lock)
 
 
@@ -88,15 +90,15 @@ class Logins:
         if result.verdict is Verdict.NO_ANSWER:
             raise HTTPException(503, "no broker can check the password now: try again when one is up")
         logger.info("%r has logged in", user.access_key)
-        return self.begin(user, result.accepted_by)
+        return self.begin(user, result.accepted_by, result.names)
 
-    def begin(self, user: Credentials, accepted_by: str | None) -> str:
+    def begin(self, user: Credentials, accepted_by: str | None, names: VisibleNames = ALL_NAMES) -> str:
         """Add the login of a user whose password is checked. Returns its token."""
         if len(self._logins) >= LOGINS_MAX:
             self.end(next(iter(self._logins)))
         token = secrets.token_urlsafe()
         now = trio.current_time()
-        self._logins[token] = _Login(user, ends_at=now + LOGIN_S, recheck_at=now + RECHECK_S, accepted_by=accepted_by)
+        self._logins[token] = _Login(user, ends_at=now + LOGIN_S, recheck_at=now + RECHECK_S, accepted_by=accepted_by, names=names)
         return token
 
     def end(self, token: str) -> None:
@@ -111,6 +113,10 @@ class Logins:
         while (oldest := next(iter(self._logins), None)) and self._logins[oldest].ends_at <= trio.current_time():
             self.end(oldest)
         return self._logins[token].user if token in self._logins else None
+
+    def visible_names(self, token: str) -> VisibleNames:
+        """The topics and consumer groups that this login may see, as of its last check. None are shown if it has ended."""
+        return self._logins[token].names if token in self._logins else VisibleNames({})
 
     async def rechecked_user(self, token: str) -> Credentials | None:
         """As `user`, but it first asks the brokers again if the login's last check is old."""
@@ -130,6 +136,7 @@ class Logins:
         login.recheck_at = trio.current_time() + RECHECK_S
         if result.verdict is Verdict.ACCEPTED:
             login.accepted_by = result.accepted_by
+            login.names = result.names
         elif result.verdict is Verdict.REFUSED:
             logger.info("the login of %r has ended, because the brokers no longer accept it", login.user.access_key)
             self.end(token)

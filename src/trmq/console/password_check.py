@@ -24,8 +24,10 @@ from trmq.cluster_ops.survey.reports import BrokerReport, is_denial, release
 from trmq.config.fields import parse_codes
 from trmq.credentials import Credentials
 from trmq.errors import TrmqError
-from trmq.wire.codes import RequestCode
+from trmq.wire.bodies import decode_body
+from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.signature import AWAITS_USERS
+from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
 from .picture import has_access_control
 from .watcher import Watcher
@@ -53,6 +55,8 @@ class Result(NamedTuple):
     verdict: Verdict
     accepted_by: str | None = None
     """The broker's address."""
+    names: VisibleNames = ALL_NAMES
+    """The topics and consumer groups that this broker lets the user see."""
 
 
 class PasswordCheck:
@@ -72,7 +76,9 @@ class PasswordCheck:
             for report in members:
                 verdict = await self._ask(report, user, is_proved=report.info.address == accepted_by)
                 if verdict is Verdict.ACCEPTED:
-                    return Result(verdict, report.info.address)
+                    if (names := await self._visible_names(report, user)) is not None:
+                        return Result(verdict, report.info.address, names)
+                    verdict = Verdict.NO_ANSWER
                 verdicts.add(verdict)
                 # Ask no other broker of this group: a slave that lags could still accept a former password.
                 if verdict is Verdict.REFUSED:
@@ -111,6 +117,20 @@ class PasswordCheck:
         except TrmqError as error:
             logger.debug("%s cannot check a password: %s", address, error)
             return Verdict.NO_ANSWER
+
+    async def _visible_names(self, report: BrokerReport, user: Credentials) -> VisibleNames | None:
+        """Ask a broker which names the user may see. None without an answer. Apache's broker cannot tell, so its users see all."""
+        address = report.info.address
+        try:
+            async with self._connect(credentials=user) as mq:
+                answer = await Internals(mq.admin).remoting.request(address, RequestCode.TRMQ_GET_VISIBLE_NAMES, timeout=ANSWER_S)
+            if answer.code == ResponseCode.SUCCESS:
+                return decode_body(answer.body, VisibleNames)
+        except TrmqError as error:
+            logger.debug("%s cannot tell a user's topics and groups: %s", address, error)
+            return None
+        is_apache = bool(report.runtime) and not _is_known_as_trmq(report)
+        return ALL_NAMES if is_apache or answer.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED else None
 
     async def _ask_by_config(self, address: str, config: Mapping[str, str], user: Credentials) -> Verdict:
         """Check the password at a trmq broker, with a request whose signature it checks according to `config`."""

@@ -34,4 +34,8 @@ def exporter_warnings(config: MetricsConfig) -> list[str]:
     """A file for Apache's exporters starts a server even without them. Raises `ConfigError` for trmq's own key."""
     if config.metrics_port >= 0 and (missing := missing_extra("metrics")):
         raise ConfigError(f"--metrics-port (metricsPort) {missing}")
-    return [f"metricsExporterType={config.metrics_exporter_type} has no effect, because it {why}"] if (why := obstacle(config)) else []
+    if why := obstacle(config):
+        return [f"metricsExporterType={config.metrics_exporter_type} has no effect, because it {why}"]
+    if config.metrics_listener is not None and config.guards_metrics and not config.metrics_token:
+        return ["this server has users, so /metrics refuses every scrape: set metricsToken, and give Prometheus that bearer token"]
+    return []

@@ -1,7 +1,11 @@
-"""The HTTP port: `/metrics`, and the probes `/healthz`, `/readyz` and `/master`. Each connection gets one answer."""
+"""The HTTP port: `/metrics`, and the probes `/healthz`, `/readyz` and `/master`. Each connection gets one answer.
+
+The metrics have the names of topics and groups, so they may need a token. The probes never do.
+"""
 
 from __future__ import annotations
 
+import hmac
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -24,12 +28,20 @@ SCRAPES_MAX = 2
 """The most scrapes at a time. Each keeps its whole text in memory until the peer has read it."""
 ANSWER_S = 30.0
 """A connection is closed after this time, whether it has got its answer or not."""
+NEEDS_TOKEN = (
+    "a scrape needs the header `Authorization: Bearer TOKEN`, with the server's metricsToken; a cluster directory has that token in "
+    "operator/metrics-token"
+)
 
 
 class Endpoint:
-    """The HTTP server of the metrics port. A probe answers with status 200, or with 503 and the problem."""
+    """The HTTP server of the metrics port. A probe answers with status 200, or with 503 and the problem.
 
-    def __init__(self, host: Host, collector: Collector) -> None:
+    A scrape must show `token`, unless that is None. If it is empty, every scrape is refused.
+    """
+
+    def __init__(self, host: Host, collector: Collector, token: str | None = None) -> None:
+        self._token = token
         self._host = host
         self._collector = collector
         self._probes: dict[bytes, Callable[[], str]] = {
@@ -60,13 +72,15 @@ class Endpoint:
 
     async def _answer(self, exchange: _Exchange) -> None:
         if (request := await exchange.read()) is None:
-            return await exchange.say(HTTPStatus.BAD_REQUEST, "this is the metrics port, which speaks plain HTTP: GET /metrics")
+            return await exchange.say(HTTPStatus.BAD_REQUEST, "this is the metrics port, which speaks HTTP: GET /metrics")
         path = request.target.partition(b"?")[0]
         if request.method not in (b"GET", b"HEAD") or path not in (b"/metrics", *self._probes):
             return await exchange.say(HTTPStatus.NOT_FOUND, "this port has only GET /metrics, /healthz, /readyz and /master")
         if path != b"/metrics":
             problem = self._probes[path]()
             return await exchange.say(HTTPStatus.SERVICE_UNAVAILABLE if problem else HTTPStatus.OK, problem or "ok")
+        if self._token is not None and not _shows_token(request, self._token):
+            return await exchange.say(HTTPStatus.UNAUTHORIZED, NEEDS_TOKEN)
         async with self._scrapes:
             text = Text()
             try:
@@ -75,6 +89,11 @@ class Endpoint:
                 logger.exception("a scrape failed, and gets the HTTP status 500; the server keeps running")
                 return await exchange.say(HTTPStatus.INTERNAL_SERVER_ERROR, "the scrape failed: the server's log says why")
             return await exchange.send(HTTPStatus.OK, text.chunks())
+
+
+def _shows_token(request: h11.Request, token: str) -> bool:
+    scheme, _, given = dict(request.headers).get(b"authorization", b"").partition(b" ")
+    return bool(token) and scheme.lower() == b"bearer" and hmac.compare_digest(given.strip(), token.encode())
 
 
 class _Exchange:
@@ -102,6 +121,8 @@ class _Exchange:
         if self._http.their_state is h11.CLOSED:  # a check of the port, without a request
             return
         headers = [("Content-Type", CONTENT_TYPE), ("Connection", "close")]
+        if status is HTTPStatus.UNAUTHORIZED:
+            headers.append(("WWW-Authenticate", "Bearer"))
         await self._write(h11.Response(status_code=status, headers=headers, reason=status.phrase))
         for chunk in chunks if self._with_body else ():
             await self._write(h11.Data(chunk))

@@ -65,6 +65,7 @@ class KeptLink:
     * `reach` connects to the destination's broker, or returns None.
     * `refused(group, address)` is told of a broker that says that it is not the master.
     * `is_off_route` says whether the routes now lead to the destination through another proxy.
+    * `served` is called when a broker has first served the client.
     """
 
     def __init__(
@@ -78,7 +79,9 @@ class KeptLink:
         reach: Callable[[], Awaitable[trio.abc.Stream | None]],
         refused: Callable[[str, str], None],
         is_off_route: Callable[[], bool],
+        served: Callable[[], None],
     ) -> None:
+        self._served = served
         self._is_off_route = is_off_route
         self._refused = refused
         self._broker_address = ""
@@ -88,6 +91,7 @@ class KeptLink:
         self._destination = destination
         self._reach = reach
         self._session = RelaySession(lambda: destination.expects_master, config.client_send_timeout_s)
+        self._session.is_stranger = True
         self._peer = peer
         self._client = channel_of(host, client)
         self._broker: Channel | None = None
@@ -246,10 +250,13 @@ class KeptLink:
             return
         cutter = self._answers.cutter
         session = self._session
+        was_stranger = session.is_stranger
         try:
             session.from_broker(cutter, data, expects_master=self._destination.expects_master)
         except RemoteProtocolError as error:
             cutter.give_up(str(error))
+        if was_stranger and not session.is_stranger:
+            self._served()
         if cutter.failed is not None:
             self._fail(f"the broker's frame is invalid: {cutter.failed}")
         if session.doubts_master:

@@ -176,7 +176,10 @@ class Links:
                 self._budget.leave(link)
 
     async def _serve(self, destination: Destination, below: int, link: Link) -> None:
-        """Wait for the client's first bytes. Then count a second connection, for the broker, and relay until the link ends."""
+        """Wait for the client's first bytes. Then count a second connection, for the broker, and relay until the link ends.
+
+        At the limit of connections, a new client replaces this one until a broker has served it. So peers without a user take no place.
+        """
         first = b""
         with trio.move_on_after(self._config.server_channel_max_idle_time_seconds):
             try:
@@ -185,10 +188,11 @@ class Links:
                 destination.warn("header", f"the PROXY protocol header from {link.peer[0]} is refused: {error}")
         if not first:  # a balancer's health check, for example, which need not bother a broker
             return
-        self._budget.spoke(link)
+        self._budget.spoke(link)  # its own connection to the broker must not replace it
         with self._counted(self._to_brokers, link.stream) as to_broker:
             if to_broker is not None:
                 self._budget.spoke(to_broker)
+                self._budget.let_be_replaced(link)
                 self.dialled_ips[ip := link.local[0]] += 1
                 try:
                     await self._join(destination, below, link, first)
@@ -204,13 +208,17 @@ class Links:
         # The TLS with which the proxy itself dials the broker, or None.
         onwards = None if passes_through else self._lent_tls if secured is None else self._tls
         reach = partial(self._dialler.reach, destination, partial(self._connect, link, below, onwards))
+        keep_place = partial(self._budget.spoke, link)
         if passes_through:
+            keep_place()  # the proxy cannot see whether the broker serves this client
             if (broker := await reach()) is not None:
                 await self._pass_through(destination, link, broker, first)
             return
         client = secured or link.stream
         is_off_route = partial(self._is_off_route, link.local, destination)
-        kept = KeptLink(self._layered, self._config, self.rooms, destination, client, link.peer, reach, self._refused, is_off_route)
+        kept = KeptLink(
+            self._layered, self._config, self.rooms, destination, client, link.peer, reach, self._refused, is_off_route, keep_place
+        )
         self._kept[kept] = None
         if self._is_draining:
             kept.drain()

@@ -235,6 +235,7 @@ class NamePort(Service):
             conn.close_soon("the proxy is stopping")
 
     def opened(self, conn: Connection) -> None:
+        conn.needs_user = not self._signed.nobody_checks()  # as at a name server, a lookup does not keep a place
         self._connections[conn] = None
 
     def closed(self, conn: Connection) -> None:

@@ -65,6 +65,8 @@ LOCK = int(RequestCode.LOCK_BATCH_MQ)
 USUAL = frozenset(code for code, treatment in TREATMENTS.items() if treatment is not Treatment.BIND) - memberships.CODES - {LOCK}
 """The codes of requests that only need an entry among the open ones, unless they are one-way or fail. The kernel may take these."""
 USUAL_WITHOUT_POPS = USUAL - POPS
+FOR_ANYBODY = frozenset({RequestCode.TRMQ_NONCE, RequestCode.NOTIFY_BROKER_ROLE_CHANGED})
+"""A broker serves these without a user."""
 FORGOTTEN_S = 120.0
 """An open request is forgotten at this age, because a broker leaves some requests unanswered on purpose (`wire.misread`)."""
 REQUEST_BYTES = 300
@@ -108,6 +110,8 @@ class RelaySession:
         self.doubts_master = False
         """Like `was_refused`, but also set if the refusal was passed on to the client. The driver resets it."""
         self.client_has_left = False
+        self.is_stranger = False
+        """The driver may set this. It is reset when a broker has served a request that needs a user, if the broker checks users."""
         self._open: dict[int, Frame] = {}
         """The requests that the broker has got and not answered, by opaque, without the polls."""
         self._polls: dict[int, Frame] = {}
@@ -431,7 +435,7 @@ class RelaySession:
         With `expects_master`, a refusal "not the master" is kept from the client if the request can go to the next master. The caller
         must then look at `cutter.failed`.
         """
-        if kernel.compiled and not (self._probes or cutter.pending or cutter.failed):
+        if kernel.compiled and not (self.is_stranger or self._probes or cutter.pending or cutter.failed):
             limits = (cutter.frame_bytes_max, cutter.header_bytes_max)
             tables = (self._open, self._polls)
             end, freed_bytes, stored = kernel.native.close_requests(data, limits, (USUAL, PLAIN_SENDS), tables, REQUEST_BYTES)
@@ -458,6 +462,8 @@ class RelaySession:
                 self.pause()
             else:
                 del table[frame.opaque]
+                if not frame.code and request.code not in FOR_ANYBODY:
+                    self.is_stranger = False
                 if not frame.code and request.code in PLAIN_SENDS:
                     self._last_stored = request.number, frame.data
                 if not request.flag & FLAG_ONEWAY:

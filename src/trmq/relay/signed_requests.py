@@ -57,7 +57,7 @@ class SignedRequests:
         self.users = ConfiguredUsers(host, known, needs_stamp=True)
         self.knows_users = bool(known)
         self._unsigned = unsigned
-        self._nobody_checks = nobody_checks
+        self.nobody_checks = nobody_checks
         self._signing: dict[Credentials, RemotingClient] = {user: RemotingClient(host, nursery, credentials=user) for user in known}
         self._places = trio.CapacityLimiter(UNCHANGED_MAX)
         self._free_pools = [RemotingClient(host, nursery) for _ in range(UNCHANGED_MAX)]
@@ -65,7 +65,7 @@ class SignedRequests:
 
     def job(self, conn: Connection, command: Command, ask: Ask) -> Job:
         """The job that calls `ask` with the right connections. Raises `WouldBlock` to delay a guess."""
-        if not command.ext.get(SIGNATURE) or self._nobody_checks():  # no name server delays it
+        if not command.ext.get(SIGNATURE) or self.nobody_checks():  # no name server delays it
             return Job(partial(ask, self._unsigned, command))
         has_own_nonce = bool(conn.state_of(Proofs).nonce)  # at a shared port, the client has the broker's
         if has_own_nonce and STAMP in command.ext and command.ext.get(ACCESS_KEY, "") in self.users:

@@ -17,7 +17,7 @@ import trio
 
 from trmq.common.guesses import Guesses
 from trmq.errors import RemoteProtocolError
-from trmq.host import Host, WouldBlock
+from trmq.host import Buffer, Host, WouldBlock
 from trmq.remoting.connection import Connection
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import FIELDS_MAX, Command
@@ -80,7 +80,7 @@ class Authenticator:
         if not given or len(fields) > FIELDS_MAX:
             return NOT_SIGNED
         values = signed_values(fields, command.version)
-        password = _matching_password(given, values, command, passwords)
+        password = matching_password(given, values, command.body, passwords)
         if not passwords:  # the reason has no name, because that may be a password in the wrong place
             return UNKNOWN_USER
         name = fields.get(ACCESS_KEY, "")
@@ -151,13 +151,13 @@ def checked_user(command: Command) -> str | None:
     return command.ext.get(ACCESS_KEY) if command.ext.get(SIGNATURE) is CHECKED else None
 
 
-def _matching_password(given: str, values: bytes, command: Command, passwords: Sequence[bytes]) -> bytes | None:
+def matching_password(given: str, values: bytes, body: Buffer, passwords: Sequence[bytes]) -> bytes | None:
     """Return the password that gives the signature `given`, or None.
 
     A refusal always takes two digests. So its time does not tell whether the user exists, or is changing its password.
     """
     candidates = passwords if len(passwords) > 1 else [*(passwords or [b""])] * 2
     for password in candidates:
-        if hmac.compare_digest(given.encode(), signature(password, values, command.body)) and passwords:
+        if hmac.compare_digest(given.encode(), signature(password, values, body)) and passwords:
             return password
     return None

@@ -202,6 +202,11 @@ class Budget(Generic[C]):
         """Record that `conn` has sent a complete request, so that no new connection replaces it."""
         self._silent.pop(conn, None)
 
+    def let_be_replaced(self, conn: C) -> None:
+        """Undo `spoke`."""
+        if conn in self._connections:
+            self._silent[conn] = None
+
     def leave(self, conn: C) -> None:
         self._connections.discard(conn)
         self._share()

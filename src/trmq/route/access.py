@@ -1,7 +1,8 @@
-"""Which requests a name server with clusterAuthenticationEnabled serves to everybody. All others need the brokers' user or the operator.
+"""To whom a name server with clusterAuthenticationEnabled serves each request.
 
-A name server does not know the users of applications, and some clients do not sign their lookups. So whatever a client needs to find its
-brokers is public: routes, the names of topics, and the addresses of brokers.
+Some clients do not sign their lookups. So whatever a client needs to find its brokers is public: the route of a topic that it names, and
+the addresses of brokers. Any user of the brokers may list the topics that it has rights on, and report a master that it does not reach.
+All other requests need the brokers' user or the operator.
 
 Upholds P-ACC-6.
 """
@@ -22,15 +23,20 @@ LOOKUPS = frozenset(
         RequestCode.GET_ROUTEINFO_BY_TOPIC,
         RequestCode.GET_BROKER_CLUSTER_INFO,
         RequestCode.GET_BROKER_MEMBER_GROUP,
+        RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_NS,
+    }
+)
+LISTS = frozenset(
+    {
         RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
         RequestCode.GET_TOPICS_BY_CLUSTER,
-        RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_NS,
         RequestCode.GET_UNIT_TOPIC_LIST,
         RequestCode.GET_HAS_UNIT_SUB_TOPIC_LIST,
         RequestCode.GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST,
     }
 )
 KV_READS = frozenset({RequestCode.GET_KV_CONFIG, RequestCode.GET_KVLIST_BY_NAMESPACE})
+KV_CHANGES = frozenset({RequestCode.PUT_KV_CONFIG, RequestCode.DELETE_KV_CONFIG})
 PUBLIC_NAMESPACES = frozenset({ROSTER, DRAINED, RETIRED, PROXY_GROUPS, UNREACHED})
 """trmq's clients and proxies read these beside the routes. Other values of the key-value configuration may be secrets."""
 
@@ -44,3 +50,8 @@ def is_public(command: Command) -> bool:
         # unsigned poll registers nothing, and is only a lookup.
         return not command.ext.get(SIGNATURE)
     return command.code in LOOKUPS
+
+
+def is_report(command: Command) -> bool:
+    """Whether a proxy writes or removes its report of an unreached master. The proxy beside an application has only that one's user."""
+    return command.code in KV_CHANGES and command.ext.get("namespace") == UNREACHED

@@ -10,6 +10,7 @@ import logging
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from itertools import islice
 from posixpath import basename
 
@@ -23,9 +24,13 @@ from trmq.host import Disk
 from trmq.message import WRITE
 from trmq.remoting import Connection, HandlerSteps, Job
 from trmq.runtime.durable_file import read_file, replace_file
+from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import Signal
+from trmq.wire.bodies import encode_in_steps
+from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.fastjson import Steps
 from trmq.wire.headers import route as headers
 from trmq.wire.roster import GENERATIONS, ROSTER, TOPICS_MAX, RosterEntry
 
@@ -208,14 +213,31 @@ class ConfigRequests:
         if value is None:
             remark = f"No config item, Namespace: {header.namespace} Key: {header.key}"
             return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark=remark)
+        if self._hides_names(conn, header.namespace):
+            value = _without_names(value)
         return encode_response(command, ResponseCode.SUCCESS, headers.GetKVConfigResponse(value=value))
 
     def list_kv(self, conn: Connection, command: Command) -> HandlerSteps:
         namespace = command.header(headers.GetKVListByNamespace).namespace
-        body = yield from self.kv.body(namespace)
+        body = yield from (self._roster_without_names() if self._hides_names(conn, namespace) else self.kv.body(namespace))
         if not body:
             return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark=f"No config item, Namespace: {namespace}")
         return encode_response(command, ResponseCode.SUCCESS, body=body)
+
+    def _hides_names(self, conn: Connection, namespace: str) -> bool:
+        """Whether a read gets the roster without the names of topics. Everybody may read it, and only a broker needs the stored text."""
+        return namespace == ROSTER and self._registry.config.cluster_authentication_enabled and conn not in self._registry.links
+
+    def _roster_without_names(self) -> Steps[bytes]:
+        """Like `KeyValues.body`, for the roster."""
+        yield
+        table = dict(self.kv.namespace(ROSTER) or {})
+        pace = Pace()
+        for name, text in table.items():
+            table[name] = _without_names(text)
+            if pace.due():
+                yield
+        return (yield from encode_in_steps(KVTable(table))) if table else b""
 
     def get_config(self, conn: Connection, command: Command) -> bytes:
         return encode_response(command, ResponseCode.SUCCESS, body=properties_text(self._registry.config).encode())
@@ -246,6 +268,11 @@ class ConfigRequests:
             return encode_response(command, ResponseCode.SUCCESS)
 
         return Job(run)
+
+
+@lru_cache(maxsize=128)
+def _without_names(entry: str) -> str:
+    return RosterEntry.decode(entry).without_names().encode()
 
 
 def _require_writable(namespace: str) -> None:

@@ -15,11 +15,13 @@ from trmq.wire.bodies.route import QueueData, TopicList
 from trmq.wire.codes import ResponseCode
 from trmq.wire.fastjson import Steps
 from trmq.wire.frame import FRAME_BYTES_MAX
+from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
 T = TypeVar("T")
 NAMES_A_STEP = 2_000
 TOPICS_A_STEP = 10_000
 BROKERS_A_STEP = 100
+BINDING_PREFIX_CHARS = 30
 
 
 def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[list[int]], bool]) -> Steps[TopicList]:
@@ -33,6 +35,40 @@ def by_flags(topics: Mapping[str, Mapping[str, QueueData]], wanted: Callable[[li
         if pace.due():
             yield
     return TopicList(found)
+
+
+def only_visible(found: TopicList, names: VisibleNames) -> Steps[TopicList]:
+    """The topics that a user may see.
+
+    kombu_trmq stores each binding as the name of a topic, `PREFIX||...`. A sender that missed one would skip its queue without an error.
+    So these are shown to each user who sees a queue or an exchange with that prefix: `PREFIX-...` or `PREFIX|...`.
+    """
+    if names == ALL_NAMES:
+        return found
+    shown = []
+    bindings = []
+    prefixes = set()
+    pace = Pace()
+    for topic in found.topic_list:
+        if names.shows_topic(topic):
+            shown.append(topic)
+            prefixes.add(_binding_prefix(topic))
+        elif "||" in topic:
+            bindings.append(topic)
+        if pace.due():
+            yield
+    for topic in bindings:
+        if _binding_prefix(topic) in prefixes:
+            shown.append(topic)
+        if pace.due():
+            yield
+    return TopicList(shown, found.broker_addr)
+
+
+def _binding_prefix(topic: str) -> tuple[str, str]:
+    """A topic's namespace, and the beginning of its name as a binding of kombu_trmq has it."""
+    namespace, _, name = topic.rpartition("%")
+    return namespace, name.partition("-")[0].partition("|")[0][:BINDING_PREFIX_CHARS]
 
 
 def add_sorted(found: dict[str, None], topics: list[str]) -> Steps[None]:

@@ -1,8 +1,8 @@
 """The name server: it serves the `Registry` over the remoting protocol, and runs the tasks that need a clock, a disk or connections.
 
 Handlers are synchronous, so the tables need no lock. A route request is answered at once. Large requests run in steps, and other requests
-are answered in between. Only three things wait: the write of a configuration file, the notices to brokers and clients, and the
-liveness watch, which sleeps until the next broker times out.
+are answered in between. Only four things wait: the write of a configuration file, a broker's check of a user, the notices to brokers and
+clients, and the liveness watch, which sleeps until the next broker times out.
 
 The name server stops when its disk fails at an operator's change. An invalid request gets an error answer, and its connection stays open.
 With clusterAuthenticationEnabled, `access.py` says which requests need a user.
@@ -22,7 +22,7 @@ import trio
 from trmq.config import NamesrvConfig
 from trmq.errors import DiskFailed, RemoteProtocolError
 from trmq.host import Address, Host
-from trmq.remoting import Answer, Budget, Connection, Deferred, HandlerSteps, Limits, serve_remoting, server_budget
+from trmq.remoting import Answer, Budget, Connection, Deferred, HandlerSteps, Job, Limits, serve_remoting, server_budget
 from trmq.remoting.audit import Change, audited, fields_in, settings_in
 from trmq.remoting.authenticator import checked_user
 from trmq.remoting.configured_users import ConfiguredUsers
@@ -35,14 +35,17 @@ from trmq.wire.bodies.route import WITH_DOWN, WITH_PROXIES, ClusterAndProxies, T
 from trmq.wire.codes import VERSION_STANDARD_JSON, RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers import route as headers
+from trmq.wire.roster import ROSTER
 from trmq.wire.signature import PROCESS_TOKEN, SIGNATURE
+from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
-from .access import ADVICE, is_public
+from .access import ADVICE, LISTS, is_public, is_report
 from .answers import encode_route
 from .broker_requests import BrokerRequests
+from .broker_users import BrokerUsers
 from .config_requests import ConfigRequests
 from .kv import ORDER_TOPICS, KeyValues
-from .lists import encode_list
+from .lists import encode_list, only_visible
 from .master_notices import MasterNotices
 from .notifier import Notifier
 from .proxies import ProxyTable
@@ -92,6 +95,7 @@ class NameServer:
             self.registry, self._watch, self._notifier.tell, lambda: self.kv.body(ORDER_TOPICS), self._masters.tell, self._configuration
         )
         self._users = _accepted_users(host, self.config)
+        self._broker_users = BrokerUsers(self.config)
         self._ready_at = -math.inf
         self._handlers = self._table()
         self._disk_error: DiskFailed | None = None
@@ -137,11 +141,25 @@ class NameServer:
         handler = self._handlers.get(command.code)
         if handler is None:
             return _not_supported(command)
-        if self._users is not None and not is_public(command):
+        if self._users is not None and is_report(command):
+            return self._broker_users.job(conn, command, partial(self._take_report, conn, command))
+        if self._users is not None and not is_public(command) and command.code not in LISTS:  # a list's handler checks the user
             if self._is_deleted_already(command):
                 return _ok(command)
             self._users.require(conn, command)
         return handler(conn, command) if command.code in AT_ONCE else self._in_steps(handler, conn, command)
+
+    async def _take_report(self, conn: Connection, command: Command, _: VisibleNames) -> bytes:
+        """Store or remove a proxy's report. Any user may do that, so the table takes one only for a broker group that exists."""
+        if command.code == RequestCode.PUT_KV_CONFIG:
+            if self.kv.get(ROSTER, command.ext.get("key", "")) is None:
+                raise RemoteProtocolError("this report names no known broker group", ResponseCode.INVALID_PARAMETER)
+            job = self._configuration.put_kv(conn, command)
+        else:
+            job = self._configuration.delete_kv(conn, command)
+        assert isinstance(job, Job)
+        await job.run()
+        return _ok(command)
 
     def _tell_nonce(self, conn: Connection, command: Command) -> bytes:
         """Answer TRMQ_NONCE. A name server without users has no nonce, and refuses like Apache's. Both answers show `token`."""
@@ -195,6 +213,7 @@ class NameServer:
     def closed(self, conn: Connection) -> None:
         self._masters.clients.pop(conn, None)
         self._proxies.forget(conn)
+        self._broker_users.forget(conn)
         self._watch.ended(conn)
 
     async def _end_with_the_disk(self) -> None:
@@ -244,16 +263,26 @@ class NameServer:
     ) -> Callable[[Connection, Command], Answer]:
         """Make the handler for one kind of topic list. `enabled` says whether the configuration allows it, and `make` builds it."""
 
-        def handler(conn: Connection, command: Command) -> HandlerSteps:
-            if not enabled(self.config):
-                return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="disable")
+        def answer(command: Command, names: VisibleNames) -> fastjson.Steps[bytes]:
             yield  # as in `_cluster_info`
             found = make(command)
             if isinstance(found, Generator):
                 found = yield from found
-            return _ok(command, (yield from encode_list(found, self.config.frame_bytes_max)))
+            visible = yield from only_visible(found, names)
+            return _ok(command, (yield from encode_list(visible, self.config.frame_bytes_max)))
+
+        def handler(conn: Connection, command: Command) -> Answer:
+            if not enabled(self.config):
+                return encode_response(command, ResponseCode.SYSTEM_ERROR, remark="disable")
+            if self._users is None or command.code not in LISTS:
+                return answer(command, ALL_NAMES)
+            return self._broker_users.job(conn, command, lambda names: _finished(answer(command, names)))
 
         return handler
+
+    def _register(self, conn: Connection, command: Command) -> Answer:
+        self._broker_users.registered(conn, command.header(headers.RegisterBroker))
+        return self._brokers.register(conn, command)
 
     # ------------------------------------------------------------------------------------------- administration
     def _wipe_write(self, conn: Connection, command: Command) -> HandlerSteps:
@@ -290,7 +319,7 @@ class NameServer:
             RequestCode.GET_KV_CONFIG: self._configuration.get_kv,
             RequestCode.DELETE_KV_CONFIG: self._configuration.delete_kv,
             RequestCode.GET_KVLIST_BY_NAMESPACE: self._configuration.list_kv,
-            RequestCode.REGISTER_BROKER: self._brokers.register,
+            RequestCode.REGISTER_BROKER: self._register,
             RequestCode.UNREGISTER_BROKER: self._brokers.unregister,
             RequestCode.QUERY_DATA_VERSION: self._brokers.data_version,
             RequestCode.BROKER_HEARTBEAT: self._brokers.heartbeat,
@@ -322,6 +351,17 @@ def _accepted_users(host: Host, config: NamesrvConfig) -> ConfiguredUsers | None
         return None
     config.require_inner_user("clusterAuthenticationEnabled")
     return ConfiguredUsers(host, config.configured_users, advice=ADVICE, needs_stamp=config.signature_nonce_required)
+
+
+async def _finished(steps: fastjson.Steps[bytes]) -> bytes:
+    """Run the steps in this task, and let other tasks run between them."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            answer: bytes = end.value
+            return answer
+        await trio.lowlevel.checkpoint()
 
 
 def _change_details(command: Command) -> dict[str, str] | None:

@@ -3,7 +3,7 @@
 from .proxied import read_proxy_header, when_proxied
 from .refusals import Refusals
 from .settings import Tls
-from .setup import client_host, configured_host, expect_name, grpc_host, server_host, without_tls
+from .setup import client_host, configured_host, expect_name, grpc_host, metrics_host, server_host, without_tls
 
 __all__ = [
     "Refusals",
@@ -12,6 +12,7 @@ __all__ = [
     "configured_host",
     "expect_name",
     "grpc_host",
+    "metrics_host",
     "read_proxy_header",
     "server_host",
     "when_proxied",

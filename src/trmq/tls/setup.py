@@ -81,6 +81,16 @@ def grpc_host(host: Host, config: TlsConfig) -> Host:
     return TlsHost(host, None, Acceptor(host, contexts, enforcing=config.tls_mode == "enforcing"))
 
 
+def metrics_host(host: Host, config: TlsConfig) -> Host:
+    """The host for the metrics port. With a certificate, it takes TLS. It always takes plain connections too, which probes need."""
+    if not config.accepts_tls or config.tls_problem is not None:
+        return host
+    from .accepting import Acceptor
+    from .layer import TlsHost
+
+    return TlsHost(host, None, Acceptor(host, _accepting(config), enforcing=False))
+
+
 def _proxied(host: Host, config: TlsConfig) -> Host:
     """Add the layer for the PROXY protocol, if the settings trust any address."""
     trusted = getattr(config, "proxy_protocol_trusted", ())  # name servers and controllers have no such key

@@ -234,6 +234,7 @@ class RequestCode(IntEnum):
     TRMQ_GET_TABLE = 31032  # trmq only: a slave copies another table that Apache lacks
     TRMQ_RESEND_RECORDS = 31033  # trmq only: an operator gives records of a tail file to the master
     TRMQ_COPY_USER = 31034  # trmq only: an operator gives a master a sealed user of another broker group
+    TRMQ_GET_VISIBLE_NAMES = 31035  # trmq only: a console or a name server asks a broker which names a user may see
     TRMQ_KEEP_LEASES = 31040  # trmq only: a gRPC endpoint says that a push consumer lives, and which messages it has
     TRMQ_GET_GROUP_STATE = 31050  # trmq only: an operator asks for a consumer group's members, queues and their owners
     TRMQ_GET_GROUP_STATES = 31051  # trmq only: the same for all groups, in pages

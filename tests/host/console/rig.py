@@ -20,6 +20,7 @@ ACCESS = {
     "authenticationEnabled": "true",
     "authorizationEnabled": "true",
     "innerClientAuthenticationCredentials": '{"accessKey":"root","secretKey":"root-secret"}',
+    "consoleLoginRequired": "false",
 }
 MARKUP = "<img/src=x/onerror=alert(1)><script>alert(2)</script>{name}$&"
 OFFLINE = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]

@@ -14,7 +14,7 @@ from trmq.console.server import application
 from trmq.console.switches import Switches
 from trmq.console.watcher import Watcher
 
-REQUIRED = ACCESS | {"consoleLoginRequired": "true"}
+REQUIRED = {key: value for key, value in ACCESS.items() if key != "consoleLoginRequired"}
 SAMPLED_S = 8
 """After this time, the watcher has seen a change."""
 

@@ -22,8 +22,9 @@ def test_each_port_serves_each_request_only_to_those_in_its_row(tmp_path):
 
 
 @pytest.mark.usefixtures("java_home")
-def test_a_cluster_of_the_last_unprotected_release_is_upgraded_and_protected_without_a_failed_send(tmp_path):
-    play_in_a_process(MODULE, "upgrade", tmp_path)
+@pytest.mark.parametrize("story", ["upgrade", "upgrade_without_users", pytest.param("upgrade_from_0_4", marks=pytest.mark.long)])
+def test_one_roll_upgrades_a_cluster_without_a_failed_send_or_an_unannounced_stop_of_its_scrapes(story, tmp_path):
+    play_in_a_process(MODULE, story, tmp_path)
 
 
 @pytest.mark.long

@@ -72,12 +72,16 @@ def test_each_protection_is_on_unless_a_flag_declines_it(flags, expected):
     assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == expected
 
 
-def test_a_machines_file_of_an_older_release_gets_the_synchronous_flush():
+def test_a_machines_file_of_an_older_release_gets_each_protection():
     init()
     file = TOP / "mq1/trmq.conf"
-    file.write_text(re.sub(r"(?m)^(clusterAuthenticationEnabled|consoleLoginRequired|flushDiskType)=.*", "", file.read_text()))
+    file.write_text(
+        re.sub(r"(?m)^(clusterAuthenticationEnabled|consoleLoginRequired|bindRepliesToUser|flushDiskType)=.*", "", file.read_text())
+    )
     config = loaded("mq1").config
-    assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == (False, False, "SYNC_FLUSH")
+    assert (config.cluster_authentication_enabled, config.console_login_required, config.flush_disk_type) == (True, True, "SYNC_FLUSH")
+    assert config.bind_replies_to_user
+    assert (TOP / "operator/metrics-token").read_text().strip() == config.metrics_token
 
 
 def test_a_second_init_changes_nothing():
@@ -229,7 +233,7 @@ def test_a_machine_that_could_serve_nobody_is_refused(setting, named, capsys):
 def test_another_broker_is_only_warned_of_its_certificate(capsys):
     init()
     Path("broker.conf").write_text(f"brokerIP1=mq2\ntls.server.certPath={TOP}/mq1/server.pem\ntls.server.keyPath={TOP}/mq1/server.key")
-    assert run(["config", "check", "broker.conf"]) == 0
+    assert run(["config", "check", "broker.conf", "--no-users"]) == 0
     assert "does not contain mq2" in capsys.readouterr().err
 
 

@@ -84,7 +84,8 @@ def test_help_of_a_verb_says_what_it_does_and_takes(path: list[str]) -> None:
     assert f"Usage: trmq {' '.join(path)}" in done.out
     assert len(done.out.splitlines()) > 5
     may_be_on = re.findall(r"True]|\[new \w+: False]", " ".join(done.out.replace("│", "").split()))  # the latter: a stored setting
-    assert len(may_be_on) == done.out.count(" --no-"), "what may be on can be switched off, and only that"
+    switches = done.out.count(" --no-") - done.out.count(" --no-users")  # a server's --no-users switches nothing off
+    assert len(may_be_on) == switches, "what may be on can be switched off, and only that"
 
 
 def test_every_verb_that_is_named_exists() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from base64 import b64decode
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +14,7 @@ import yaml
 from process.deploy.rig import CHART, IMAGE_ENV, Node, output
 from support.programs import need
 from trmq.cli.servers.server_options import parse_options
+from trmq.cli.start.open_ports import refuse_open_broker, refuse_open_name_server, refuse_open_proxy
 from trmq.config import BrokerConfig, NamesrvConfig, load_broker, load_namesrv
 from trmq.credentials import Credentials
 
@@ -96,27 +98,38 @@ class Configs(NamedTuple):
     proxy: BrokerConfig
 
     @property
-    def protection(self) -> tuple[bool, tuple[Credentials, ...], tuple[Credentials, ...], str, bool]:
+    def protection(self) -> tuple[bool, tuple[Credentials, ...], tuple[Credentials, ...]]:
         """All that the value `protection` changes. Compare it with PROTECTED or UNPROTECTED."""
-        return (
-            self.namesrv.cluster_authentication_enabled,
-            self.namesrv.configured_users,
-            self.proxy.configured_users,
-            self.broker.flush_disk_type,
-            self.broker.console_login_required,
-        )
+        return self.namesrv.cluster_authentication_enabled, self.namesrv.configured_users, self.proxy.configured_users
 
 
-PROTECTED = (True, (OPERATOR, BROKERS), (BROKERS,), "SYNC_FLUSH", True)
-UNPROTECTED = (False, (), (), "SYNC_FLUSH", False)
+PROTECTED = (True, (OPERATOR, BROKERS), (BROKERS,))
+UNPROTECTED = (False, (), ())
+
+
+OPEN_CHECKS = {"serve": refuse_open_broker, "namesrv": refuse_open_name_server, "proxy": refuse_open_proxy}
+
+
+def generated(chart: dict[str, list[dict]]) -> Secrets:
+    """The Secrets among the chart's objects."""
+    return {
+        secret["metadata"]["name"]: {key: b64decode(value).decode() for key, value in secret["data"].items()}
+        for secret in chart.get("Secret", ())
+    }
 
 
 def configs_of(workloads: list[dict], secrets: Secrets) -> Configs:
-    """The configurations that the servers load. `workloads` are the StatefulSets and the proxy's Deployment."""
+    """The configurations that the servers load. Each must be allowed to start.
+
+    `workloads` are the StatefulSets and the proxy's Deployment.
+    """
     configs = {}
     for servers in workloads:
         pod = pods_of(servers, secrets)[0]
         command, *options = pod.arguments
         load = load_namesrv if command == "namesrv" else load_broker
-        configs[command] = load(environment=pod.environment, flags=parse_options(command, options).flags).config
+        parsed = parse_options(command, options)
+        loaded = load(environment=pod.environment, flags=parsed.flags)
+        OPEN_CHECKS[command](loaded, no_users=parsed.no_users)
+        configs[command] = loaded.config
     return Configs(configs["serve"], configs["namesrv"], configs["proxy"])

@@ -24,6 +24,8 @@ from trmq.cli.servers.server_options import parse_options
 from trmq.config import load_broker, load_namesrv
 from trmq.relay.ports import assign, port_step
 
+OPEN = {"protection": "off"}
+"""For the tests whose subject is not the users."""
 GRPC_DRAIN_S = 8
 
 
@@ -31,7 +33,7 @@ GRPC_DRAIN_S = 8
 def test_the_pods_of_the_chart_find_each_other_by_their_names_and_serve_through_both_services(tmp_path: Path) -> None:
     """One pod stands for each of the two Services, and has its name."""
     trusting = {"config": {"proxyProtocolTrustedAddresses": "127.0.0.0/24"}}
-    chart = rendered({"broker": trusting, "proxy": {"enabled": True}, "haproxy": {"enabled": True}}, tmp_path)
+    chart = rendered(OPEN | {"broker": trusting, "proxy": {"enabled": True}, "haproxy": {"enabled": True}}, tmp_path)
     brokers, names = chart["StatefulSet"]
     voters = pods_of(brokers)
     (balancer,), (proxy,) = (each["spec"]["template"]["spec"]["containers"] for each in chart["Deployment"])
@@ -69,7 +71,7 @@ def test_the_chart_has_the_same_settings_for_haproxy() -> None:
 
 @pytest.mark.slow
 def test_each_group_of_the_chart_can_elect_and_has_its_own_budget(tmp_path: Path) -> None:
-    chart = rendered({"broker": {"groups": ["a", "b"]}, "podMonitor": {"enabled": True}}, tmp_path)
+    chart = rendered(OPEN | {"broker": {"groups": ["a", "b"]}, "podMonitor": {"enabled": True}}, tmp_path)
     sets = {each["metadata"]["name"]: each["spec"] for each in chart["StatefulSet"]}
     services, budgets = ({each["metadata"]["name"]: each["spec"] for each in chart[kind]} for kind in ("Service", "PodDisruptionBudget"))
 
@@ -91,7 +93,7 @@ def test_the_values_of_the_chart_reach_the_servers_unchanged(tmp_path: Path) -> 
     keys = {"maxMessageSize": 8_000_000, "traceOn": False, "regionId": 'a "$$b'}
     broker = {"voters": 5, "config": keys, "envSecret": "users", "filesSecret": "tls", "storage": {"className": "fast"}}
     values = {"broker": broker, "namesrv": {"config": {"connectionsMax": 99}}, "grpc": {"enabled": False}, "antiAffinity": "preferred"}
-    voter, names = (pods_of(servers, {"users": {}})[-1] for servers in rendered(values, tmp_path)["StatefulSet"])
+    voter, names = (pods_of(servers, {"users": {}})[-1] for servers in rendered(OPEN | values, tmp_path)["StatefulSet"])
     config = load_broker(environment=voter.environment, flags=parse_options("serve", voter.arguments[1:]).flags).config
     assert [config.max_message_size, config.trace_on, config.region_id, config.grpc_server_port] == [*keys.values(), -1]
     assert config.dleger_peers.endswith(f";n4-{voter.host}:40911")
@@ -109,8 +111,7 @@ def test_the_values_of_the_chart_reach_the_servers_unchanged(tmp_path: Path) -> 
         ("broker.storage.class=fast", "class"),
         ("backup.enabled=true", "ReadWriteMany"),
         ("protection=yes", "protection"),
-        ("protection=on", "authenticationEnabled=true"),
-        ("protection=on,broker.envSecret=users,broker.config.authenticationEnabled=false", "authenticationEnabled=true"),
+        ("protection=on,broker.envSecret=users,broker.config.authenticationEnabled=false", "authenticationEnabled=false"),
         ("protection=on,broker.config.authenticationEnabled=true", "TRMQ_INNER_CLIENT_AUTHENTICATION_CREDENTIALS"),
         ("proxy.enabled=true,proxy.serviceType=LoadBalancer", "proxy.advertise"),
         ("haproxy.enabled=true,haproxy.serviceType=LoadBalancer", "haproxy.advertise"),
@@ -145,7 +146,7 @@ def test_a_broker_has_the_time_to_stop_after_its_balancer_has_dropped_it(tmp_pat
 
 @pytest.mark.slow
 def test_the_console_answers_its_probe_and_only_the_names_that_it_was_given(tmp_path: Path) -> None:
-    (console,) = rendered({"console": {"enabled": True, "hosts": ["mq.example.com"]}}, tmp_path)["Deployment"]
+    (console,) = rendered(OPEN | {"console": {"enabled": True, "hosts": ["mq.example.com"]}}, tmp_path)["Deployment"]
     (container,), (port, namesrv) = console["spec"]["template"]["spec"]["containers"], free_ports(2)
     words = [word.replace("0.0.0.0", "127.0.0.1") for word in container["args"]]
     assert words != container["args"]
@@ -168,7 +169,9 @@ def test_the_console_answers_its_probe_and_only_the_names_that_it_was_given(tmp_
 
 @pytest.mark.slow
 def test_servers_and_targets_name_their_release_alike_and_keep_the_users_labels(tmp_path: Path) -> None:
-    chart = rendered({"broker": {"groups": ["a", "b"], "config": {"metricsLabel": "team:x"}}, "podMonitor": {"enabled": True}}, tmp_path)
+    chart = rendered(
+        OPEN | {"broker": {"groups": ["a", "b"], "config": {"metricsLabel": "team:x"}}, "podMonitor": {"enabled": True}}, tmp_path
+    )
     _, voter, names = (pods_of(servers)[0].arguments for servers in chart["StatefulSet"])
     broker = load_broker(environment={}, flags=parse_options("serve", voter[1:]).flags).config
     assert (broker.metrics_label, broker.metrics_label_extra) == ("team:x", "trmq_release:shop/mq")

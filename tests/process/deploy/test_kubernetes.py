@@ -17,7 +17,7 @@ from process.deploy.rig import CHART, PATIENCE_S, output
 from process.rig.ports import free_ports
 from process.rig.processes import ServerProcess
 from support.programs import need
-from support.releases import unpack
+from support.releases import LAST_RELEASE, unpack
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -26,6 +26,7 @@ RELEASE = "8965d7f2"
 """The commit of the first chart."""
 BEFORE_PROTECTION = "46bb36f2"
 """The commit of the last chart without the value `protection`."""
+OPEN = "--set=protection=off"
 TOKEN = "only-for-this-test"
 ZONE = "topology.kubernetes.io/zone"
 
@@ -203,7 +204,7 @@ def test_an_upgrade_keeps_the_stores_names_and_addresses_of_a_release(kubernetes
         for servers in sets.values():
             pod = servers["template"]["spec"]
             (container,) = pod["containers"]
-            container["args"] = [word for word in container["args"] if "metricsLabel" not in word]
+            container["args"] = [word for word in container["args"] if "metricsLabel" not in word and word != "--no-users"]
             container["volumeMounts"] = [each for each in container["volumeMounts"] if each["name"] != "backups"]
             pod["volumes"] = [each for each in pod["volumes"] if each["name"] != "backups"]
             container.pop("lifecycle", None)
@@ -218,15 +219,15 @@ def test_an_upgrade_keeps_the_stores_names_and_addresses_of_a_release(kubernetes
     kubernetes.namespace("old")
     kubernetes.helm("old", "install", "mq", old_chart, values=OLD_VALUES)
     before = lasting()
-    kubernetes.helm("old", "upgrade", "mq", CHART, "--reuse-values", values=FEATURES)  # this ignores the defaults of the new chart
+    kubernetes.helm("old", "upgrade", "mq", CHART, "--reuse-values", OPEN, values=FEATURES)  # this ignores the defaults of the new chart
     assert lasting() == before
     reused = everything()
     assert reused[1]["mq-grpc"]["sessionAffinity"] == "None", "AWS makes no balancer for another"
-    kubernetes.helm("old", "upgrade", "mq", CHART, values=OLD_VALUES | FEATURES)
+    kubernetes.helm("old", "upgrade", "mq", CHART, OPEN, values=OLD_VALUES | FEATURES)
     assert everything() == reused
     kubernetes.helm("old", "rollback", "mq", 1)
     assert lasting() == before
-    kubernetes.helm("old", "upgrade", "mq", CHART, "--reuse-values")
+    kubernetes.helm("old", "upgrade", "mq", CHART, "--reuse-values", OPEN)
     assert lasting() == before
     assert "mq-backups" in kubernetes.all("old", "persistentvolumeclaims")
     assert "deletionTimestamp" not in kubernetes.all("old", "persistentvolumeclaims")["mq-backups"]["metadata"]
@@ -262,7 +263,8 @@ def test_the_values_add_to_the_pods_and_to_the_balancer(kubernetes: Kubernetes) 
         pod, (container,) = spec["template"]["spec"], spec["template"]["spec"]["containers"]
         own_term = [] if name == "console" else [apart | {"labelSelector": spec["selector"]}]
         assert pod["affinity"] == {"nodeAffinity": {required: pool}, "podAntiAffinity": {required: [apart, *own_term]}}
-        assert (container["env"][-1:], container["volumeMounts"][-1:]) == (own["env"], own["volumeMounts"])
+        assert own["env"][0] in container["env"]
+        assert container["volumeMounts"][-1:] == own["volumeMounts"]
         assert (pod["serviceAccountName"], spec["template"]["metadata"]["labels"]["billed"]) == ("queue", "true")
         claims = [each["persistentVolumeClaim"]["claimName"] for each in pod["volumes"] if "persistentVolumeClaim" in each]
         mounted = any(each["mountPath"] == "/var/backups/trmq" for each in container["volumeMounts"])
@@ -300,32 +302,29 @@ WITH_PROXY = {"proxy": {"enabled": True}}
 WITH_USERS = WITH_PROXY | {"broker": {"envSecret": "users"}}
 
 
-def test_an_earlier_release_keeps_its_pods_until_one_value_protects_it(kubernetes: Kubernetes, tmp_path: Path) -> None:
-    def specs() -> dict[str, dict]:
-        return {name: each["spec"] for name, each in kubernetes.workloads("earlier").items()}
-
-    def without_variables(found: dict[str, dict]) -> dict[str, dict]:
-        for spec in found.values():
-            del spec["template"]["spec"]["containers"][0]["env"]
-        return found
-
-    kubernetes.namespace("earlier")
-    kubernetes.secret("earlier", "users", USERS)
+@pytest.mark.parametrize("options", [["--reuse-values"], []])
+def test_an_upgrade_protects_an_earlier_release_with_users(kubernetes: Kubernetes, tmp_path: Path, options: list[str]) -> None:
+    space = f"earlier{len(options)}"
+    kubernetes.namespace(space)
+    kubernetes.secret(space, "users", USERS)
     chart = unpack(BEFORE_PROTECTION, tmp_path, "deploy/helm/trmq") / "deploy/helm/trmq"
-    values = WITH_USERS | {"image": {"tag": "fixed"}}  # by default, each version of the chart names another image
-    kubernetes.helm("earlier", "install", "mq", chart, values=values)
-    before = specs()
-    assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values")
-    assert specs() == before
-    assert "protection=on" in kubernetes.helm("earlier", "upgrade", "mq", CHART, values=values)
-    assert specs() == before, "the first upgrade has not marked it as a new release"
+    kubernetes.helm(space, "install", "mq", chart, values=WITH_USERS)
+    kubernetes.helm(space, "upgrade", "mq", CHART, *options, values=WITH_USERS)
+    assert kubernetes.configs(space).protection == PROTECTED
+    with pytest.raises(AssertionError, match="TRMQ_METRICS_TOKEN"):
+        kubernetes.helm(space, "upgrade", "mq", CHART, "--reuse-values", "--set=podMonitor.enabled=true")
 
-    assert "protection=on" not in kubernetes.helm("earlier", "upgrade", "mq", CHART, "--reuse-values", "--set=protection=on")
-    assert kubernetes.configs("earlier").protection == PROTECTED
-    before["mq-namesrv"]["template"]["spec"]["containers"][0]["args"].insert(2, "--set=clusterAuthenticationEnabled=true")
-    assert without_variables(specs()) == without_variables(before), "it is a rolling update"
-    kubernetes.helm("earlier", "upgrade", "mq", CHART, values=values)
-    assert kubernetes.configs("earlier").protection == PROTECTED
+
+def test_an_earlier_release_without_users_is_upgraded_only_after_a_choice(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    kubernetes.namespace("open")
+    chart = unpack(LAST_RELEASE, tmp_path, "deploy/helm/trmq") / "deploy/helm/trmq"
+    kubernetes.helm("open", "install", "mq", chart, values=WITH_PROXY)
+    with pytest.raises(AssertionError, match="protection=off"):
+        kubernetes.helm("open", "upgrade", "mq", CHART, "--reuse-values")
+    kubernetes.helm("open", "upgrade", "mq", CHART, "--reuse-values", OPEN)
+    assert kubernetes.configs("open").protection == UNPROTECTED
+    kubernetes.helm("open", "upgrade", "mq", CHART, "--reuse-values", "--set=protection=on")
+    assert kubernetes.configs("open").broker.authentication_enabled
 
 
 def test_a_new_release_with_users_stays_protected_until_it_is_switched_off(kubernetes: Kubernetes) -> None:
@@ -338,20 +337,23 @@ def test_a_new_release_with_users_stays_protected_until_it_is_switched_off(kuber
         (["--reuse-values"], None, PROTECTED),
         ([], WITH_USERS, PROTECTED),
         (["--set=protection=off"], WITH_USERS, UNPROTECTED),
-        ([], WITH_USERS, UNPROTECTED),
+        ([], WITH_USERS, PROTECTED),
     ]:
         kubernetes.helm("protected", "upgrade", "mq", CHART, *options, values=values)
         assert kubernetes.configs("protected").protection == expected, options
 
 
-def test_the_protection_of_a_new_release_comes_and_goes_with_its_users(kubernetes: Kubernetes) -> None:
-    """The first Secret is that of a cluster that stores users, but does not check them yet."""
-    kubernetes.namespace("later")
-    kubernetes.secret("later", "unchecked", {key: text for key, text in USERS.items() if "INNER" in key})
-    kubernetes.secret("later", "users", USERS)
-    for secret, expected in ("unchecked", UNPROTECTED), ("users", PROTECTED), ("", UNPROTECTED):
-        kubernetes.helm("later", "upgrade", "--install", "mq", CHART, values=WITH_PROXY | {"broker": {"envSecret": secret}})
-        assert kubernetes.configs("later").protection == expected, secret
+def test_generated_users_outlast_an_upgrade_and_a_new_installation(kubernetes: Kubernetes) -> None:
+    """The volumes outlast them too, and their stored passwords open only with the brokers' secret."""
+    kubernetes.namespace("generated")
+    kubernetes.helm("generated", "install", "mq", CHART, values=WITH_PROXY)
+    first = kubernetes.configs("generated")
+    assert first.namesrv.cluster_authentication_enabled
+    kubernetes.helm("generated", "upgrade", "mq", CHART, values=WITH_PROXY)
+    assert kubernetes.configs("generated") == first
+    kubernetes.helm("generated", "uninstall", "mq")
+    kubernetes.helm("generated", "install", "mq", CHART, values=WITH_PROXY)
+    assert kubernetes.configs("generated") == first
 
 
 def test_the_chart_reads_any_spelling_in_a_secret_and_lets_the_second_value_go(kubernetes: Kubernetes) -> None:
@@ -371,7 +373,6 @@ def test_a_new_release_whose_secret_is_missing_must_be_told_whether_it_has_users
     with pytest.raises(AssertionError, match="protection=on"):
         kubernetes.helm("unknown", "install", "mq", CHART, values=WITH_USERS)
     kubernetes.helm("unknown", "install", "mq", CHART, "--set=protection=on", values=WITH_USERS)
-    kubernetes.helm("unknown", "upgrade", "mq", CHART, values=WITH_USERS)
     assert kubernetes.configs("unknown", {"users": USERS}).protection == PROTECTED
 
 

@@ -24,8 +24,10 @@ from process.deploy.chart import (
     Secrets,
     configs_of,
     container_of,
+    generated,
     pods_of,
     rendered,
+    variables_of,
 )
 from process.deploy.rig import CHART, DEPLOY, Visitor, deploy, output
 from process.server import CLEAN_ENV
@@ -101,9 +103,43 @@ def test_the_name_servers_and_the_proxy_get_the_users_of_the_brokers_but_not_as_
     assert "envFrom" not in container_of(proxy), "that would give it the operator's password"
 
 
-@pytest.mark.parametrize(("choice", "expected"), [("auto", UNPROTECTED), ("off", UNPROTECTED), (False, UNPROTECTED), (True, PROTECTED)])
-def test_without_a_connection_only_on_protects_because_the_release_may_exist(choice: object, expected: tuple, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("choice", "expected"), [("auto", PROTECTED), ("off", UNPROTECTED), (False, UNPROTECTED), (True, PROTECTED)])
+def test_without_a_connection_auto_protects_too(choice: object, expected: tuple, tmp_path: Path) -> None:
     assert configs(ON | {"protection": choice, "broker": IN_CONFIG}, {}, tmp_path).protection == expected
+
+
+def test_without_users_the_chart_generates_them_and_gives_prometheus_the_token(tmp_path: Path) -> None:
+    values = {"proxy": {"enabled": True}, "console": {"enabled": True}, "podMonitor": {"enabled": True}}
+    chart = rendered(values, tmp_path)
+    secrets = generated(chart)
+    console, proxy = chart["Deployment"]
+    found = configs_of([*chart["StatefulSet"], proxy], secrets)
+    operator, brokers = found.broker.configured_users
+    assert found.broker.authorization_enabled
+    assert found.protection == (True, (operator, brokers), (brokers,))
+    assert generated(rendered(values, tmp_path)) != secrets
+    place = chart["PodMonitor"][0]["spec"]["podMetricsEndpoints"][0]["authorization"]["credentials"]
+    assert {config.metrics_token for config in found} == {secrets[place["name"]][place["key"]]}
+    assert "--require-login" in container_of(console)["args"]
+    assert variables_of(container_of(console), 0, secrets)["TRMQ_SECRET_KEY"] == brokers.secret_key
+
+
+@pytest.mark.parametrize("declined", [{"protection": "off"}, {"broker": {"config": {"authenticationEnabled": False}}}])
+def test_a_release_that_declines_users_starts_without(declined: dict, tmp_path: Path) -> None:
+    chart = rendered(declined | {"proxy": {"enabled": True}, "console": {"enabled": True}, "podMonitor": {"enabled": True}}, tmp_path)
+    console, proxy = chart["Deployment"]
+    assert configs_of([*chart["StatefulSet"], proxy], {}).protection == UNPROTECTED
+    assert "--no-users" in container_of(console)["args"]
+    assert "Secret" not in chart
+    assert "authorization" not in chart["PodMonitor"][0]["spec"]["podMetricsEndpoints"][0]
+
+
+def test_the_token_of_the_users_own_secret_reaches_all_servers_and_prometheus(tmp_path: Path) -> None:
+    chart = rendered(ON | {"broker": IN_SECRET, "podMonitor": {"enabled": True}}, tmp_path)
+    found = configs_of(chart["StatefulSet"] + chart["Deployment"], {"users": USERS | {"TRMQ_METRICS_TOKEN": "t"}})
+    assert {config.metrics_token for config in found} == {"t"}
+    (endpoint,) = chart["PodMonitor"][0]["spec"]["podMetricsEndpoints"]
+    assert endpoint["authorization"] == {"credentials": {"name": "users", "key": "TRMQ_METRICS_TOKEN"}}
 
 
 def test_a_change_of_the_passwords_needs_only_the_secret_and_restarts(tmp_path: Path) -> None:
@@ -164,10 +200,11 @@ def check_of_the_notes(values_file: Path) -> tuple[str, list[str]]:
 
 def test_the_protected_pods_serve_through_the_proxy_and_take_a_change_only_from_the_operator(tmp_path: Path) -> None:
     """The group's name gives no number, so the proxy has ports for it only if the name servers take its record."""
-    chart = rendered(ON | {"broker": IN_SECRET | {"groups": ["orders"]}}, tmp_path)
-    pods = {pod.name: pod for servers in chart["StatefulSet"] + chart["Deployment"] for pod in pods_of(servers, {"users": USERS})}
+    chart = rendered({"proxy": ON["proxy"], "broker": {"groups": ["orders"]}}, tmp_path)
+    (secret,) = generated(chart).values()
+    pods = {pod.name: pod for servers in chart["StatefulSet"] + chart["Deployment"] for pod in pods_of(servers, generated(chart))}
     namesrv, proxy = (f"{pods[name].host}:9876" for name in ("mq-namesrv-0", "mq-proxy-0"))
-    operator = {"TRMQ_ACCESS_KEY": OPERATOR.access_key, "TRMQ_SECRET_KEY": OPERATOR.secret_key}
+    operator = {"TRMQ_ACCESS_KEY": "root", "TRMQ_SECRET_KEY": json.loads(secret["TRMQ_INIT_AUTHENTICATION_USER"])["password"]}
     change = [sys.executable, str(Path(__file__).with_name("kv_change.py"))]
     pod, check = check_of_the_notes(tmp_path / "values.json")
     commands = {

@@ -35,11 +35,11 @@ async def scrape(*sources, **config):
     return Scrape(b"".join(text.chunks()).decode())
 
 
-def get(port, path="/metrics"):
+def get(port, path="/metrics", token=None):
     """The status and the text. The status is 0 if nobody listens."""
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as conn:
         try:
-            conn.request("GET", path)
+            conn.request("GET", path, headers={} if token is None else {"Authorization": f"Bearer {token}"})
             answer = conn.getresponse()
             return answer.status, answer.read().decode()
         except ConnectionError:

@@ -45,6 +45,25 @@ def test_a_server_tells_systemd_and_serves_what_promtool_accepts(words, tmp_path
     assert not [line for line in advice.splitlines() if not re.match(r'(rocketmq|request)_\w+ use base unit "seconds"', line)]  # Apache's
 
 
+@pytest.mark.parametrize(
+    ("words", "settings", "statuses"),
+    [
+        *((words, "metricsToken=right", [401, 401, 401, 200]) for words in SERVERS),
+        (next(iter(SERVERS)), "", [401] * 4),
+        (next(iter(SERVERS)), "metricsTokenRequired=false", [200] * 4),
+    ],
+)
+def test_a_server_with_users_serves_its_probes_to_all_and_its_metrics_only_for_the_token(words, settings, statuses, tmp_path):
+    keys = ["authenticationEnabled=true", 'innerClientAuthenticationCredentials={"accessKey":"brokers","secretKey":"s"}', *settings.split()]
+    command = [*words.format(free_port()).split(), "--metrics-port", "0", *(f"--set={key}" for key in keys)]
+    with Command(tmp_path / "logs", *command, env=SMALL_STORE_ENV).start(cwd=tmp_path) as server:
+        address = r"127\.0\.0\.1:(\d+)/metrics"
+        port = int(re.search(address, server.line(address))[1])
+        assert [get(port, token=token)[0] for token in (None, "", "wrong", "right")] == statuses
+        assert get(port, "/healthz")[0] == 200
+        assert ("set metricsToken" in server.errors()) == (not settings)
+
+
 def test_a_busy_port_gets_one_sentence_and_no_store_is_opened(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         done = trmq("serve", "--store", tmp_path, "--listen-port", 0, "--namesrv-port", 0, "--metrics-port", taken.getsockname()[1])

@@ -99,7 +99,7 @@ def test_a_port_in_use(tmp_path: Path) -> None:
 
 
 def test_an_address_of_somebody_else(tmp_path: Path) -> None:
-    done = serve(tmp_path, "--bind", "192.0.2.1")
+    done = serve(tmp_path, "--bind", "192.0.2.1", "--no-users")
     assert done.code == USAGE
     assert "bindAddress 192.0.2.1 is not an address of this machine" in done.sentence
 

@@ -159,11 +159,11 @@ def test_a_controller_cannot_authenticate_without_the_secret(key):
     ("key", "serves_operator"), [("cluster_authentication_enabled", True), ("controller_authentication_enabled", False)]
 )
 async def test_only_the_key_for_the_whole_cluster_lets_the_operator_use_a_controller(autojump_clock, key, serves_operator):
-    """One file may serve all servers. With the older key, its initAuthenticationUser was meant only for the brokers."""
+    keys = {"cluster_authentication_enabled": False, key: True}
     operator = {"init_authentication_user": '{"username":"boss","password":"boss-secret"}'}
     async with group("vote", start=False) as empty:
         lab = empty.lab
-        address = await start_controller(lab.world, lab.nursery, **SECRET, **operator, **{key: True})
+        address = await start_controller(lab.world, lab.nursery, **SECRET, **operator, **keys)
         served = []
         for user in None, Credentials("boss", "guess"), Credentials("boss", "boss-secret"), USER:
             pool = RemotingClient(lab.world.host("admin"), lab.nursery, credentials=user)

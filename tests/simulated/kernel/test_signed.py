@@ -114,7 +114,7 @@ CHANGES = {
     "change the password": lambda shop: create(shop.admin, "shop", RequestCode.AUTH_UPDATE_USER, password="newer"),
     "delete": lambda shop: shop.admin.ask(RequestCode.AUTH_DELETE_USER, {"username": "shop"}),
 }
-SETTINGS = [{}, {"signature_nonce_required": True}, {"bind_replies_to_user": True}]
+SETTINGS = [{}, {"signature_nonce_required": True}, {"bind_replies_to_user": False}]
 SETTINGS += [{"authentication_whitelist": str(OLD_SEND), "authorization_whitelist": str(OLD_SEND)}]
 SETTINGS += [{"authorization_enabled": False}, {"duplicate_window_keys": 100}]
 REQUESTS = st.tuples(

@@ -14,7 +14,7 @@ from simulated.client.lab import NAMES, ClusterRig
 from simulated.failover.group import until
 from trmq.cluster_ops.moving import DrainOptions, MoveContext, drain_groups
 from trmq.cluster_ops.survey.cluster import survey
-from trmq.config import NamesrvConfig, load_namesrv
+from trmq.config import NamesrvConfig
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 from trmq.remoting import RemotingClient
@@ -210,19 +210,25 @@ def test_the_key_without_the_brokers_secret_is_refused():
         NameServer(World(1).host("names"), NamesrvConfig(cluster_authentication_enabled=True))
 
 
-async def test_a_file_that_brokers_share_switches_nothing_on(autojump_clock):
-    text = f"authenticationEnabled=true\ninnerClientAuthenticationCredentials={USERS['inner_client_authentication_credentials']}"
-    config = load_namesrv(text).config
-    async with cluster(names={"inner_client_authentication_credentials": config.inner_client_authentication_credentials}) as lab:
-        assert not config.cluster_authentication_enabled
-        assert (await pool(lab).request(AT, *PUT)).code == 0
+@pytest.mark.parametrize(
+    ("keys", "code"),
+    [
+        ({}, 0),  # a round of securing a cluster, in which some brokers do not sign yet
+        ({"authentication_enabled": True}, DENIED),
+        (USERS, DENIED),
+        (USERS | {"cluster_authentication_enabled": False}, 0),
+    ],
+)
+async def test_the_protection_follows_the_users_unless_it_is_declined(autojump_clock, keys, code):
+    async with cluster(names={"inner_client_authentication_credentials": USERS["inner_client_authentication_credentials"]} | keys) as lab:
+        assert (await pool(lab).request(AT, *PUT)).code == code
 
 
-OLDER = ["clusterAuthenticationEnabled=true", "consoleLoginRequired=true"]
+OLDER = ["clusterAuthenticationEnabled=true"]
 
 
 @pytest.mark.parametrize(("names", "keys", "advised"), [({}, SECURED, OLDER), (PROTECTED, SECURED, []), ({}, {}, [])])
-async def test_the_status_says_what_an_older_cluster_with_users_should_add(autojump_clock, names, keys, advised):
+async def test_the_status_names_the_open_name_servers_of_brokers_with_users(autojump_clock, names, keys, advised):
     async with cluster(names=names) as lab:
         await lab.start_broker("a", **keys)
         async with lab.connect(credentials=ROOT) as mq:

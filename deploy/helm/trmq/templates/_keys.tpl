@@ -46,7 +46,7 @@ It follows the broker's rules: case and underscores do not count, the last varia
 {{- toJson $found }}
 {{- end }}
 
-{{/* Returns whether the brokers check users: `true`, `false` or `unknown`. */}}
+{{/* Returns whether the brokers are given users: `true`, `false`, `unknown`, or `unset` if the user's values say nothing. */}}
 {{- define "trmq.hasUsers" -}}
 {{- $found := include "trmq.brokerKey" (dict "root" . "key" "AUTHENTICATION_ENABLED") | fromJson }}
 {{- $text := $found.value | default "" | toString }}
@@ -59,6 +59,6 @@ It follows the broker's rules: case and underscores do not count, the last varia
 {{- else if or $found (include "trmq.isSecretUnknown" .) -}}
 unknown
 {{- else -}}
-false
+unset
 {{- end }}
 {{- end }}

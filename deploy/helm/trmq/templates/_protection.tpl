@@ -1,33 +1,57 @@
 {{/* Implements the value `protection`, which values.yaml describes. */}}
 
-{{/* Returns the state of the release:
-  on        It is protected.
-  no-users  It becomes protected with the first upgrade that finds users.
-  off       It was installed without protection, or the user has switched that off, or Helm cannot see whether it exists.
-The annotation trmq/protection of the name servers' Service keeps the first two states for the next upgrade. */}}
+{{/* Returns `on` if all servers of the release check users, and `off` if the user has declined that. */}}
 {{- define "trmq.protection" -}}
 {{- $choice := include "trmq.protectionChoice" . }}
-{{- $former := "off" }}
-{{- if eq $choice "auto" }}
-{{- $former = include "trmq.formerProtection" . }}
-{{- end }}
-{{- if and (ne $choice "on") (eq $former "off") -}}
-off
-{{- else }}
 {{- $hasUsers := include "trmq.hasUsers" . }}
-{{- if and (eq $hasUsers "false") (eq $choice "on") }}
-{{- fail "protection=on needs brokers with users: set authenticationEnabled=true in broker.envSecret, broker.env or broker.config" }}
-{{- else if eq $hasUsers "false" -}}
-no-users
-{{- else if or (eq $hasUsers "true") (eq $choice "on") (eq $former "on") -}}
-on
-{{- else }}
+{{- if and (eq $choice "on") (eq $hasUsers "false") }}
+{{- fail "protection=on needs brokers with users: remove authenticationEnabled=false from broker.envSecret, broker.env or broker.config" }}
+{{- else if or (eq $choice "off") (eq $hasUsers "false") -}}
+off
+{{- else if and (eq $choice "auto") (include "trmq.isSecretUnknown" .) (include "trmq.canLook" .) (eq $hasUsers "unknown") }}
 {{- fail (print
   "the chart cannot read whether the brokers have users (authenticationEnabled): create their Secret first, "
   "or set protection=on if they have users, and protection=off if they have none"
 ) }}
+{{- else if and (eq $choice "auto") (eq $hasUsers "unset") (include "trmq.runsWithoutUsers" .) }}
+{{- fail (print
+  "this release runs without users, and new users would lock its clients out: "
+  "set protection=off to keep it open, or protection=on to get generated users"
+) }}
+{{- else -}}
+on
 {{- end }}
 {{- end }}
+
+{{/* Returns `true` if Helm has a connection. Then even an empty list is an object. */}}
+{{- define "trmq.canLook" -}}
+{{- if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{/* Returns `true` if the release exists, and does not have generated users. */}}
+{{- define "trmq.runsWithoutUsers" -}}
+{{- $service := lookup "v1" "Service" .Release.Namespace (printf "%s-namesrv" .Release.Name) }}
+{{- if and $service (ne (dig "metadata" "annotations" "trmq/users" "" $service) "generated") }}true{{ end }}
+{{- end }}
+
+{{/* Returns the name of the Secret with the generated users, or nothing if the chart generates none. */}}
+{{- define "trmq.generatedSecret" -}}
+{{- if and (eq (include "trmq.hasUsers" .) "unset") (eq (include "trmq.protection" .) "on") }}{{ .Release.Name }}-generated-users{{ end }}
+{{- end }}
+
+{{/* Returns the keys in that Secret, as a JSON list. */}}
+{{- define "trmq.generatedKeys" -}}
+["AUTHENTICATION_ENABLED", "AUTHORIZATION_ENABLED", "INIT_AUTHENTICATION_USER", "INNER_CLIENT_AUTHENTICATION_CREDENTIALS", "METRICS_TOKEN"]
+{{- end }}
+
+{{/* Like "trmq.brokerKey", but a key that the user has not given may be a generated one. */}}
+{{- define "trmq.effectiveKey" -}}
+{{- $found := include "trmq.brokerKey" . | fromJson }}
+{{- $secret := include "trmq.generatedSecret" .root }}
+{{- if and (not $found) $secret (include "trmq.generatedKeys" . | fromJsonArray | has .key) }}
+{{- $found = dict "valueFrom" (dict "secretKeyRef" (dict "name" $secret "key" (print "TRMQ_" .key))) }}
+{{- end }}
+{{- toJson $found }}
 {{- end }}
 
 {{/* Returns `auto`, `on` or `off`. In a file of values, YAML reads the last two as booleans. */}}
@@ -36,21 +60,9 @@ on
 {{- if kindIs "bool" $value }}{{ ternary "on" "off" $value }}{{ else }}{{ $value | default "auto" }}{{ end }}
 {{- end }}
 
-{{/* Returns the state before this upgrade. A new installation begins with `no-users`. */}}
-{{- define "trmq.formerProtection" -}}
-{{- $service := lookup "v1" "Service" .Release.Namespace (printf "%s-namesrv" .Release.Name) }}
-{{- if $service }}
-{{- dig "metadata" "annotations" "trmq/protection" "off" $service }}
-{{- else if lookup "v1" "Service" .Release.Namespace "" }}{{/* With a connection, even an empty list is an object. */ -}}
-no-users
-{{- else -}}
-off
-{{- end }}
-{{- end }}
-
 {{/* Returns the variables that protect a pod, as a JSON list. Takes `root`, `own` (the pod's part of the values), and:
   prefix     that of the server's variables
-  defaults   keys with their values
+  generated  keys that the pod takes from the generated Secret, if there is one
   required   keys whose values the pod takes from the brokers
   optional   the same for keys that the brokers may lack
 
@@ -59,8 +71,11 @@ underscores: of several spellings a server takes the last in sorted order, and t
 {{- define "trmq.protectingVariables" -}}
 {{- $variables := list }}
 {{- if eq (include "trmq.protection" .root) "on" }}
-{{- range $key, $value := .defaults }}
-{{- $variables = append $variables (dict "name" (print $.prefix (replace "_" "" $key)) "value" $value) }}
+{{- with $secret := include "trmq.generatedSecret" .root }}
+{{- range $key := $.generated }}
+{{- $source := dict "secretKeyRef" (dict "name" $secret "key" (print "TRMQ_" $key)) }}
+{{- $variables = append $variables (dict "name" (print $.prefix (replace "_" "" $key)) "valueFrom" $source) }}
+{{- end }}
 {{- end }}
 {{- $required := .required | default list }}
 {{- range $key := concat $required (.optional | default list) }}
@@ -81,7 +96,7 @@ underscores: of several spellings a server takes the last in sorted order, and t
 `name` of the new variable. */}}
 {{- define "trmq.copyOfBrokerKey" -}}
 {{- $secret := .root.Values.broker.envSecret }}
-{{- $found := include "trmq.brokerKey" . | fromJson }}
+{{- $found := include "trmq.effectiveKey" . | fromJson }}
 {{- if and (not $found) (not .isOptional) (not (include "trmq.isSecretUnknown" .root)) }}
 {{- fail (printf "protection needs TRMQ_%s: add it to broker.envSecret, or set protection=off" .key) }}
 {{- end }}
@@ -132,4 +147,19 @@ If the value has references such as $(PASSWORD), the list begins with copies of 
 {{- end }}
 {{- end }}
 {{- append $variables (merge (dict "name" .name) $copy) | toJson }}
+{{- end }}
+
+{{/* Returns the place of the token that a scrape needs, as a JSON object with the `name` and the `key` of a Secret. Or nothing. */}}
+{{- define "trmq.metricsToken" -}}
+{{- $found := include "trmq.effectiveKey" (dict "root" . "key" "METRICS_TOKEN") | fromJson }}
+{{- $required := include "trmq.brokerKey" (dict "root" . "key" "METRICS_TOKEN_REQUIRED") | fromJson }}
+{{- $hasUsers := or (eq (include "trmq.protection" .) "on") (eq (include "trmq.hasUsers" .) "true") }}
+{{- if ($found.valueFrom).secretKeyRef }}
+{{- pick $found.valueFrom.secretKeyRef "name" "key" | toJson }}
+{{- else if and (or $found $hasUsers) (ne (toString $required.value) "false") }}
+{{- if or $found (not (include "trmq.isSecretUnknown" .)) }}
+{{- fail "the brokers serve metrics only with a token, which podMonitor must read from a Secret: add TRMQ_METRICS_TOKEN to broker.envSecret" }}
+{{- end }}
+{{- dict "name" .Values.broker.envSecret "key" "TRMQ_METRICS_TOKEN" | toJson }}
+{{- end }}
 {{- end }}

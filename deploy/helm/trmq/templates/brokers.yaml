@@ -14,6 +14,9 @@
   (printf "--set=dLegerGroup=%s_%s" $.Release.Namespace $name)
   (printf "--set=brokerIP1=%s-$(POD_INDEX).%s" $name $domain)
 }}
+{{- if eq (include "trmq.protection" $) "off" }}
+{{- $args = append $args "--no-users" }}
+{{- end }}
 {{- $ports := dict "broker" 10911 "replication" 10912 "votes" 40911 }}
 {{- if $.Values.grpc.enabled }}
 {{- $args = append $args "--grpc-port=8081" }}
@@ -28,7 +31,7 @@
   "replicas" $.Values.broker.voters
   "args" $args
   "ports" $ports
-  "protection" (dict "prefix" "TRMQ_" "defaults" (dict "CONSOLE_LOGIN_REQUIRED" "true"))
+  "protection" (dict "prefix" "TRMQ_" "generated" (include "trmq.generatedKeys" $ | fromJsonArray))
   "preStopSeconds" (and $.Values.grpc.enabled (dig "preStopSeconds" 10 $.Values.grpc) | int)
   "backupClaim" (include "trmq.backupClaim" $)
 ) }}

@@ -35,6 +35,12 @@ spec:
             - console
             - --bind=0.0.0.0
             - {{ concat $hosts (.Values.console.hosts | default list) | join "," | printf "--allow-host=%s" | quote }}
+            {{- $login := include "trmq.brokerKey" (dict "root" . "key" "CONSOLE_LOGIN_REQUIRED") | fromJson }}
+            {{- if or (eq (include "trmq.protection" .) "off") (eq (toString $login.value) "false") }}
+            - --no-users
+            {{- else }}
+            - --require-login
+            {{- end }}
             {{- if .Values.console.allowChanges }}
             - --allow-changes
             {{- end }}
@@ -46,6 +52,12 @@ spec:
             {{- end }}
           env:
             {{- include "trmq.env" $pod | nindent 12 }}
+            {{- $secret := include "trmq.generatedSecret" . }}
+            {{- if and $secret (not .Values.console.envSecret) (not (hasKey (include "trmq.variables" $pod | fromJson) "TRMQ_ACCESS_KEY")) }}
+            {{- range list "TRMQ_ACCESS_KEY" "TRMQ_SECRET_KEY" }}
+            - {name: {{ . }}, valueFrom: {secretKeyRef: {name: {{ $secret }}, key: {{ . }}}}}
+            {{- end }}
+            {{- end }}
           ports:
             - {name: http, containerPort: 8080}
           readinessProbe:

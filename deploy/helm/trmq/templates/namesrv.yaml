@@ -10,12 +10,15 @@
     "INIT_AUTHENTICATION_USER"
     "SECOND_INIT_AUTHENTICATION_USER"
     "SIGNATURE_NONCE_REQUIRED"
+    "METRICS_TOKEN"
+    "METRICS_TOKEN_REQUIRED"
   )
 }}
-{{- $state := include "trmq.protection" . }}
-{{- if eq $state "on" }}
+{{- if eq (include "trmq.protection" .) "on" }}
 {{- /* An image that lacks the key refuses this flag. It would ignore a variable, and serve anybody. */}}
 {{- $args = append $args "--set=clusterAuthenticationEnabled=true" }}
+{{- else }}
+{{- $args = append $args "--no-users" }}
 {{- end }}
 {{- include "trmq.servers" (dict
   "root" .
@@ -27,5 +30,5 @@
   "args" $args
   "ports" (dict "namesrv" 9876)
   "protection" $protection
-  "serviceAnnotations" (eq $state "off" | ternary dict (dict "trmq/protection" $state))
+  "serviceAnnotations" (include "trmq.generatedSecret" . | empty | ternary dict (dict "trmq/users" "generated"))
 ) }}

@@ -12,6 +12,9 @@ spec:
   podMetricsEndpoints:
     - port: metrics
       interval: {{ .Values.podMonitor.interval }}
+      {{- with include "trmq.metricsToken" . }}
+      authorization: {credentials: {{ . }}}
+      {{- end }}
       relabelings:  # a pod keeps its name, but not its address
         - {sourceLabels: [namespace, pod], separator: /, targetLabel: instance}
         - {targetLabel: trmq_release, replacement: {{ include "trmq.release" . | quote }}}  # for `up`, which no server reports

@@ -8,6 +8,9 @@ args:
   {{- if include "trmq.sendsProxyProtocol" .root }}
   - --set=sendProxyProtocol=true
   {{- end }}
+  {{- if eq (include "trmq.protection" .root) "off" }}
+  - --no-users
+  {{- end }}
   {{- include "trmq.settings" . | nindent 2 }}
 env:
   {{- include "trmq.env" . | nindent 2 }}
@@ -42,7 +45,11 @@ volumeMounts:
 {{- end }}
 {{- end }}
 {{- /* The proxy signs its records of these numbers. It does not get the operator's password. */}}
-{{- $protection := dict "prefix" "TRMQ_" "required" (list "INNER_CLIENT_AUTHENTICATION_CREDENTIALS") }}
+{{- $protection := dict
+  "prefix" "TRMQ_"
+  "required" (list "INNER_CLIENT_AUTHENTICATION_CREDENTIALS")
+  "optional" (list "METRICS_TOKEN" "METRICS_TOKEN_REQUIRED")
+}}
 {{- $pod := dict "root" . "own" $own "protection" $protection }}
 {{- include "trmq.entrance" (merge (dict
   "component" "proxy"

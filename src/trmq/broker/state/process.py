@@ -254,7 +254,7 @@ class BrokerProcess:
         self.searches = trio.CapacityLimiter(4)
         self.routes = Routes(has_standbys=bool(config.standby_peers))
         self.stats = BrokerStats(self.host.wall_ms, config.broker_cluster_name, self.clients.consumers)
-        self.registration = Registration(self.host, config, self.topics)
+        self.registration = Registration(self.host, config, self.topics, self.users)
         self.disk_full = DiskFullReporter()
 
     def _make_message_fields(self, config: BrokerConfig) -> None:

@@ -63,4 +63,4 @@ def scripts(folder: Path, /) -> None:
     for name, text in FILES.items():
         if not (conf / name).exists():
             (conf / name).write_bytes(text.encode())
-    print(f"The scripts are in {programs}. The servers that they start listen on all addresses, as Apache's servers do.")
+    print(f"The scripts are in {programs}. The servers that they start listen on all addresses and need no users, as Apache's servers do.")

@@ -22,6 +22,7 @@ def mqcontroller(words: Sequence[str]) -> int:
     keys = {setting.key: setting.value.strip() for setting in file_settings(read_properties(Path(file)), file)} if file else {}
     is_jraft = keys.pop("controllerType", "").lower() == "jraft"
     options = parse_options("controller", [f"--config={file}"] if file and not is_jraft else [])
+    options.no_users = True
     if is_jraft:
         keys |= _group(keys, file)
         options.flags = keys

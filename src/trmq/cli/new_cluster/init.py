@@ -12,6 +12,7 @@ from trmq.cluster_ops.new_cluster.cluster_folder import first_notes
 from trmq.cluster_ops.new_cluster.folders import APPLICATIONS, CONF, OPERATOR, NewCluster, folder_name, write_new
 from trmq.cluster_ops.new_cluster.machine_lists import check_hosts
 from trmq.cluster_ops.new_cluster.ports import port_lines
+from trmq.cluster_ops.new_cluster.scraping import prometheus_lines
 from trmq.config import BrokerConfig, load_broker
 from trmq.config.fields import is_loopback
 from trmq.config.machine import GROUPS_MAX
@@ -46,7 +47,7 @@ def init_cluster(
     extra_name
         An additional name or address for all certificates, such as a virtual IP; may be repeated.
     users
-        Brokers and the console need a user and a password. Name servers accept changes only from the machines and the operator.
+        Brokers, the console and lists of topics need a user, and metrics a token. Only the machines and the operator can change routes.
     tls
         All connections use TLS, with certificates of a new CA.
     sync_flush
@@ -109,7 +110,9 @@ def _next_steps(cluster: NewCluster, config: BrokerConfig, folder: Path) -> list
         lines += ["", f"Without systemd, copy each machine's directory to that machine, and run `trmq serve -c FOLDER/{CONF}` there."]
     lines += ["", "Then, here:", f"  echo hello | trmq produce orders -c {path(APPLICATIONS, CONF)}"]
     lines += [f"  trmq ha status -c {path(OPERATOR, CONF)}"]
-    if not cluster.has_users:
+    if cluster.has_users:
+        lines += ["", "Prometheus needs a token.", *prometheus_lines(folder)]
+    else:
         lines += ["", "Without users, anybody who can connect to the cluster's ports can read and delete all messages."]
     if not cluster.has_tls:
         lines += ["", "Without TLS, anybody on the network can read messages and new passwords."]

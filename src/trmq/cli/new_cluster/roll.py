@@ -72,7 +72,7 @@ def roll_cluster(
     start_empty
         Start the cluster although all its data directories are lost. It then has no messages and no users of applications.
     dry_run
-        Print what the next round would do, and change nothing.
+        Print what the next round would do, and change no machine and no setting.
     """
     if run is not None and not run.strip():
         raise ConfigError("--run is empty: give it a shell command, or use --restart")

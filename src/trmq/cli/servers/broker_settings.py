@@ -14,6 +14,7 @@ import attrs
 from trmq.cli.base.common import folder_of, text_of
 from trmq.cli.base.group_stores import log_inside, log_of, store_of
 from trmq.cli.start.mistakes import with_certificate_checked
+from trmq.cli.start.open_ports import refuse_open_broker
 from trmq.common.store_layout import ABORT, CHECKPOINT, COMMIT_LOG, QUEUES, TOPICS
 from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.config.load import ALIASES, attributes
@@ -56,13 +57,16 @@ def fitted(loaded: Loaded[BrokerConfig]) -> Loaded[BrokerConfig]:
 
 
 def serve_settings(options: Namespace) -> Loaded[BrokerConfig]:
-    """Load the configuration of `trmq serve`, and check its certificate unless a supervisor runs this broker. Raises `ConfigError`."""
+    """Load the configuration of `trmq serve`, and check it unless a supervisor runs this broker. Raises `ConfigError`."""
     loaded = broker_settings(options.config, options.flags)
     if loaded.config.is_client_file:
         raise ConfigError(
             "a file without machineName is for clients and `trmq proxy`: give `trmq serve` the configuration file of this machine"
         )
-    return loaded if options.supervised else with_certificate_checked(loaded)
+    if options.supervised:
+        return loaded
+    refuse_open_broker(loaded, no_users=options.no_users)
+    return with_certificate_checked(loaded)
 
 
 def _is_store(folder: Path) -> bool:
@@ -183,11 +187,11 @@ def with_linked_log(config: BrokerConfig) -> BrokerConfig:
         return attrs.evolve(config, store_path_root_dir=str(store), store_path_commit_log=inside)
     link = store / COMMIT_LOG
     try:
-        log.mkdir(parents=True, exist_ok=True)
+        log.mkdir(0o700, parents=True, exist_ok=True)
         if not claim_folder(log):
             raise ConfigError(f"another broker writes its commit log in {log}: give each broker its own storePathCommitLog")
         if link.resolve() != log.resolve():
-            store.mkdir(parents=True, exist_ok=True)
+            store.mkdir(0o700, parents=True, exist_ok=True)
             if link.is_symlink():
                 link.unlink()
             elif link.exists():

@@ -8,6 +8,8 @@ from functools import partial
 import trio
 
 from trmq.cli.base.session import addresses, client_machine, client_user, config_file
+from trmq.cli.start.open_ports import open_console_error
+from trmq.config.fields import is_loopback
 from trmq.console import check_installed
 from trmq.console.port import LOOPBACK, listen
 from trmq.console.switches import Switches
@@ -28,6 +30,11 @@ def console(options: Namespace) -> int:
         namesrv = addresses(options.namesrv)
         credentials = client_user()
     require_login = options.require_login or (config is not None and config.console_login_required)
+    bind = options.bind or LOOPBACK
+    if not (require_login or options.no_users or is_loopback(bind)):
+        if credentials is None:
+            raise open_console_error(bind)
+        require_login = True
     if options.namesrv_certificate_name:
         expect_name(host, parse_address(namesrv), options.namesrv_certificate_name)
     names = (options.allow_host or "").replace(",", " ").split()
@@ -40,5 +47,5 @@ def console(options: Namespace) -> int:
             await stop.wait()
             nursery.cancel_scope.cancel()
 
-    with listen(options.bind or LOOPBACK, options.console_port) as port:
+    with listen(bind, options.console_port) as port:
         return run_until_signal(run, options)

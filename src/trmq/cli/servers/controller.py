@@ -9,6 +9,7 @@ from pathlib import Path
 import trio
 
 from trmq.cli.base.common import folder_of, text_of
+from trmq.cli.start.open_ports import refuse_open_controller
 from trmq.config import ControllerConfig, load_controller
 from trmq.controller.service import Controller
 from trmq.host import address_text
@@ -21,6 +22,7 @@ from .running import report_keys, run_until_signal
 
 def controller(options: Namespace) -> int:
     loaded = load_controller(*text_of(options.config, "controller.conf"), environment=os.environ, flags=options.flags)
+    refuse_open_controller(loaded, no_users=options.no_users)
     server = new_controller(loaded.config, Path("~/.trmq/controller"))
 
     async def run(stop: trio.Event) -> None:

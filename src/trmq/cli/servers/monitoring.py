@@ -12,6 +12,7 @@ from trmq.metrics import missing_extra, obstacle
 from trmq.real_host import RealHost
 from trmq.real_host.systemd import notify_started
 from trmq.remoting import loop_delay
+from trmq.tls import metrics_host
 from trmq.tls.certificates import certificate_ends, reachable_until
 
 if TYPE_CHECKING:
@@ -45,7 +46,9 @@ class Monitoring:
 
             key, own_port = self._listener
             address = self._config.metrics_prom_exporter_host.strip("[]") or server[0], own_port
-            bound = await nursery.start(Endpoint(host, self._collector).run, address, key)
+            token = self._config.metrics_token if self._config.guards_metrics else None
+            endpoint = Endpoint(metrics_host(host, self._config), self._collector, token)
+            bound = await nursery.start(endpoint.run, address, key)
             self._line = f"Metrics are at http://{address_text(*bound)}/metrics"
         if self._pushes:
             from trmq.metrics.otlp import export

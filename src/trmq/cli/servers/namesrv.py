@@ -9,6 +9,7 @@ from pathlib import Path
 import trio
 
 from trmq.cli.base.common import folder_of, text_of
+from trmq.cli.start.open_ports import refuse_open_name_server
 from trmq.config import Loaded, NamesrvConfig, load_namesrv
 from trmq.real_host import RealHost, raise_file_limit
 from trmq.remoting import server_budget
@@ -20,7 +21,9 @@ from .running import report_keys, run_until_signal, say_namesrv
 
 
 def namesrv(options: Namespace) -> int:
-    return run_namesrv(options, load_namesrv(*text_of(options.config, "namesrv.conf"), environment=os.environ, flags=options.flags))
+    loaded = load_namesrv(*text_of(options.config, "namesrv.conf"), environment=os.environ, flags=options.flags)
+    refuse_open_name_server(loaded, no_users=options.no_users)
+    return run_namesrv(options, loaded)
 
 
 def run_namesrv(options: Namespace, loaded: Loaded[NamesrvConfig]) -> int:

@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from trmq.cli.base.common import text_of
+from trmq.cli.start.open_ports import refuse_open_proxy
 from trmq.client.core.master_check import MasterCheck
 from trmq.config import BrokerConfig, Loaded, load_broker
 from trmq.credentials import Credentials
@@ -54,7 +55,10 @@ def _load(options: Namespace) -> Loaded[BrokerConfig]:
 
 
 def proxy(options: Namespace) -> int:
-    return run_proxy(options, _load(options))
+    loaded = _load(options)
+    if options.shared_ports is None:  # a worker's supervisor has checked
+        refuse_open_proxy(loaded, no_users=options.no_users)
+    return run_proxy(options, loaded)
 
 
 def run_proxy(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
@@ -90,7 +94,7 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
     if grpc is None and not has_tls_links:  # else other tasks carry messages too
         give_copying_priority()
 
-    check = MasterCheck(configured_host(host, config), config.namesrv_addresses, config.inner_credentials)
+    check = MasterCheck(configured_host(host, config), config.namesrv_addresses, own_user(config))
 
     def problem() -> str:
         """Why the proxy is not ready, or ""."""
@@ -112,7 +116,7 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
         if grpc is not None:
             nursery.start_soon(grpc.check_own_user)
             if config.proxy_beside_application and config.client_user and options.config is not None and options.config.is_file():
-                nursery.start_soon(_follow_password, grpc, options, config.client_user)
+                nursery.start_soon(_follow_password, grpc, None if is_worker else check, options, config.client_user)
         if not is_worker:
             monitoring.started()
             if config.namesrv_addresses:
@@ -135,7 +139,7 @@ async def _serve(config: BrokerConfig, options: Namespace, orphaned: trio.Event,
         nursery.cancel_scope.cancel()
 
 
-async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -> None:
+async def _follow_password(grpc: Proxy, check: MasterCheck | None, options: Namespace, user: Credentials) -> None:
     """Read the configuration file at intervals, and let the gRPC proxy sign with a new secretKey when the file has one.
 
     A restart would fail the sends of an application that has no other proxy.
@@ -162,6 +166,8 @@ async def _follow_password(grpc: Proxy, options: Namespace, user: Credentials) -
             user = found
             logged = ""
             await grpc.change_password(user.secret_key)
+            if check is not None:
+                check.change_password(user.secret_key)
             logger.info("the proxy now signs its requests with the new password of %s", user.access_key)
 
 

@@ -18,6 +18,7 @@ from trmq.cluster_ops.processes.nodes import NodePlan
 from trmq.cluster_ops.processes.supervisor import BOOTED, STOP_GRACE_S, NodeProcess, Supervisor, first_of
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError
+from trmq.grpc.own_user import own_user
 from trmq.real_host import RealHost, raise_file_limit, usable_cores
 from trmq.real_host.shared_ports import SharedPorts
 from trmq.tls import server_host
@@ -86,7 +87,7 @@ class Workers:
         host = RealHost(".")
         config = self._config.resolved(host.name, host.local_ip())
         # `server_host` also loads the certificate, whose end the metrics and /readyz report.
-        check = MasterCheck(server_host(host, config), config.namesrv_addresses, config.inner_credentials)
+        check = MasterCheck(server_host(host, config), config.namesrv_addresses, own_user(config))
         self._source = WorkersSource(config.broker_cluster_name, host.name, lambda: check.unreached)
         ports = SharedPorts(host, self._count)
         monitoring = Monitoring(config)

@@ -149,7 +149,8 @@ def plan_proxy(config: BrokerConfig, options: Namespace) -> list[NodePlan]:
         return []
     # The proxy reads the same file as the brokers, so it needs a metrics port of its own. Port 0 stays 0.
     own = {key: port and port + PROXY_METRICS_STEP for key, port in filter(None, [config.metrics_listener])}
-    arguments = ("proxy", *_child_options(options), *(f"--set={key}={value}" for key, value in (options.flags | own).items()))
+    keys = [f"--set={key}={value}" for key, value in (options.flags | own).items()]
+    arguments = ("proxy", *_child_options(options), *keys, *(["--no-users"] if options.no_users else []))
     return [NodePlan(MACHINE_PROXY, MACHINE_PROXY, ports[0], 1, arguments, boot_lines=len(ports))]
 
 

@@ -51,6 +51,7 @@ WITH_NAMESRV = "with-namesrv"
 WITHOUT_NAMESRV = "without-namesrv"
 
 BIND = Option("--bind ADDRESS", "Address to listen on. Default: loopback only.", "bindAddress")
+NO_USERS = Option("--no-users", "Start beyond loopback although no users are configured. Anybody who can connect may use it.", type=bool)
 METRICS = Option(
     "--metrics-port PORT", "Serve /metrics and the probes /healthz, /readyz and /master on this port, usually 5557.", "metricsPort", int
 )
@@ -127,6 +128,7 @@ SERVERS = {
         Option("--console-read-only", "Like --console; the console refuses every change, also sending.", type=bool),
         Option("--cluster NAME", "Name of the cluster.", "brokerClusterName"),
         BIND,
+        NO_USERS,
         METRICS,
         *COMMON,
     ),
@@ -135,6 +137,7 @@ SERVERS = {
         Option("--listen-port -p PORT", "Port for clients and brokers. Default: 9876; 0 picks a free port.", "listenPort", int),
         Option("--store FOLDER", "Directory for the KV configuration. Default: ~/.trmq/namesrv.", type=Path),
         BIND,
+        NO_USERS,
         METRICS,
         *COMMON,
     ),
@@ -148,6 +151,7 @@ SERVERS = {
             "Address to listen on. Default: this controller's address in the list of all controllers.",
             "controllerBindAddress",
         ),
+        NO_USERS,
         METRICS,
         *COMMON,
     ),
@@ -164,6 +168,7 @@ SERVERS = {
         Option("--workers N", "Serve the ports with N processes, to use N cores. auto: one for each core. Default: 1."),
         Option("--cluster NAME", "The cluster whose users and policies apply.", "brokerClusterName"),
         BIND,
+        NO_USERS,
         METRICS,
         *COMMON,
     ),
@@ -188,8 +193,9 @@ SERVERS = {
             "--allow-deletions", "Like --allow-changes; visitors may also purge and delete topics, and change their retention.", type=bool
         ),
         Option("--read-only", "Refuse every change, also sending and resending.", type=bool),
-        Option("--require-login", "Show no page without a login. Default: only if a broker has consoleLoginRequired.", type=bool),
+        Option("--require-login", "Show no page without a login. Default: beyond loopback, or if the brokers have users.", type=bool),
         BIND._replace(key=""),
+        NO_USERS._replace(help="Serve beyond loopback without a login, unless a broker demands one."),
         *COMMON,
     ),
     "testserver": (
@@ -229,7 +235,7 @@ with `trmq namesrv` running, and after `export NAMESRV_ADDR=127.0.0.1:9876`:
   trmq serve --broker-name c --bind 127.0.0.6 --store ./c6 --voter n0 \\
       --voters "n0-127.0.0.6:40911;n1-127.0.0.7:40911;n2-127.0.0.8:40911"
 
-On real machines, replace each 127.0.0.x with the address of a machine.
+On real machines, replace each 127.0.0.x with the address of a machine, and configure users or give --no-users.
 """,
 }
 

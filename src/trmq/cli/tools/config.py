@@ -19,6 +19,7 @@ from trmq.cli.servers.own_definitions import own_definitions
 from trmq.cli.servers.own_namesrv import own_name_server
 from trmq.cli.servers.running import report_keys
 from trmq.cli.start.mistakes import with_certificate_checked
+from trmq.cli.start.open_ports import refuse_open_broker, refuse_open_controller, refuse_open_name_server, refuse_open_proxy
 from trmq.config import BrokerConfig, Loaded, NamesrvConfig, load_namesrv, pairs, read_updates, updated, updates
 from trmq.config.load import attributes
 from trmq.log.base.config_file import load_json_text
@@ -52,7 +53,7 @@ def show_config(
     return 0
 
 
-def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> int:
+def check_config(file: Path, *, namesrv: bool = False, no_users: bool = False, set: Settings = None) -> int:
     """Validate a file as the server does at its start, with the environment and the TLS files. This opens no port and changes no data.
 
     Example: trmq config check broker.conf
@@ -63,14 +64,18 @@ def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> 
         A broker.conf (or, with --namesrv, a namesrv.conf or controller.conf).
     namesrv
         Read the file as a name server's or a controller's.
+    no_users
+        The server is started with --no-users, or by one of Apache's scripts.
     set
         KEY=VALUE as `trmq serve --set` accepts it.
     """
     loaded: Loaded[Any] = _name_server(file, set) if namesrv else _broker(file, set)
     if isinstance(config := loaded.config, BrokerConfig) and config.is_client_file:
+        refuse_open_proxy(loaded, no_users=no_users)
         configured_host(RealHost("."), config)
     elif isinstance(config, BrokerConfig):
         # These calls only check. Each raises what it would raise at the broker's start.
+        refuse_open_broker(loaded, no_users=no_users)
         own_name_server(loaded, None)
         log_elsewhere(config)
         if config.broker_groups:
@@ -81,6 +86,9 @@ def check_config(file: Path, *, namesrv: bool = False, set: Settings = None) -> 
         loaded = with_certificate_checked(loaded)
         loaded = attrs.evolve(loaded, warnings=(*loaded.warnings, *filter(None, [broker.config.election_warning])))
     else:
+        refuse_open_name_server(loaded, no_users=no_users)
+        if loaded.origins["controllerDLegerPeers"] != "default":
+            refuse_open_controller(loaded, no_users=no_users)
         new_controller(config, Path())
     report_keys(loaded)
     print(f"{file} is valid")

@@ -15,7 +15,7 @@ import msgspec
 import trio
 
 from trmq.credentials import Credentials
-from trmq.errors import ConnectionLost, TrmqError
+from trmq.errors import ConnectionLost, RemoteRefused, TrmqError
 from trmq.host import Host
 from trmq.remoting import RemotingClient, parse_address
 from trmq.route.views import MASTER_ID
@@ -69,7 +69,7 @@ async def unreached_masters(names: NameServers, now_ms: int) -> dict[str, Unreac
 class MasterCheck:
     """The task of a proxy that checks the masters and writes the reports.
 
-    A name server that checks users takes the reports only with `credentials`, the brokers' user.
+    A name server that checks users takes the reports only with `credentials`, which may be those of any user.
     """
 
     def __init__(self, host: Host, name_servers: Sequence[str], credentials: Credentials | None = None) -> None:
@@ -83,12 +83,16 @@ class MasterCheck:
         self._told_at: dict[str, float] = {}
         """Broker group -> when its report was last sent."""
 
+    def change_password(self, password: str) -> None:
+        """Sign later reports with this password. Call it only while `run` runs."""
+        self._to_name_servers.change_password(password)
+
     async def run(self) -> None:
         """Check until cancelled. Polling is needed, because no event reports a link that has fallen silent."""
         async with trio.open_nursery() as nursery:
             self._remoting = RemotingClient(self._host, nursery, connect_timeout=ASK_S)
-            to_name_servers = RemotingClient(self._host, nursery, connect_timeout=ASK_S, credentials=self._credentials)
-            self._names = NameServers(self._host, to_name_servers, self._addresses, 0, lambda: False)
+            self._to_name_servers = RemotingClient(self._host, nursery, connect_timeout=ASK_S, credentials=self._credentials)
+            self._names = NameServers(self._host, self._to_name_servers, self._addresses, 0, lambda: False)
             while True:
                 await trio.sleep(CHECK_S)
                 with suppress(TrmqError):
@@ -129,7 +133,8 @@ class MasterCheck:
         for group in sorted(self._told_at.keys() - self.unreached.keys()):
             with suppress(TrmqError):
                 if now < self._told_at[group] + VALID_MS / 1000:
-                    await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": UNREACHED, "key": group})
+                    with suppress(RemoteRefused):  # a repeat would be refused too
+                        await self._names.ask_all(RequestCode.DELETE_KV_CONFIG, {"namespace": UNREACHED, "key": group})
                 del self._told_at[group]
         for group, report in self.unreached.items():
             if group not in self._told_at:

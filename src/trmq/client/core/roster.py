@@ -65,7 +65,7 @@ class Roster:
 
         def may_have(name: str) -> bool:
             """A group with unknown topics counts only in the clusters that have the topic."""
-            return not self._topic_tables(name) and (not clusters or self.groups[name].cluster in clusters)
+            return not self._with_topics(name) and (not clusters or self.groups[name].cluster in clusters)
 
         return [name for name in self.masterless() if name in homes or may_have(name)]
 
@@ -78,7 +78,7 @@ class Roster:
 
     def homes(self, topic: str) -> set[str]:
         """The groups whose entries name the topic."""
-        return {name for name in self.groups if any(topic in table for table in self._topic_tables(name))}
+        return {name for name in self.groups if any(entry.queues_of(topic) is not None for entry in self._with_topics(name))}
 
     def down(self) -> list[str]:
         """The groups whose brokers are all down."""
@@ -96,7 +96,7 @@ class Roster:
 
     def write_queues(self, name: str, topic: str) -> int | None:
         """The number of the topic's queues that take sends in a group. None if it is unknown, or if the name servers disagree."""
-        counts = {table.get(topic, 0) for table in self._topic_tables(name)}
+        counts = {entry.queues_of(topic) or 0 for entry in self._with_topics(name)}
         return counts.pop() if len(counts) == 1 else None
 
     def has_unfinished(self, name: str) -> bool | None:
@@ -106,9 +106,9 @@ class Roster:
             return True
         return False if told == {False} else None
 
-    def _topic_tables(self, name: str) -> list[dict[str, int]]:
-        """The group's topics with their numbers of writable queues, from each name server that knows them."""
-        return [entry.topics for entry in self._entries(name) if entry.topics is not None]
+    def _with_topics(self, name: str) -> list[RosterEntry]:
+        """The group's entries from the name servers that know its topics."""
+        return [entry for entry in self._entries(name) if entry.knows_topics]
 
     def _entries(self, name: str) -> list[RosterEntry]:
         return [listing.entries[name] for listing in self._listings if name in listing.entries]

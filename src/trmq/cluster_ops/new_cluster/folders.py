@@ -12,6 +12,7 @@ import attrs
 
 from trmq.config.access import FIRST_USER
 from trmq.config.fields import INNER_USER
+from trmq.config.machine import derived_metrics_token
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError
 
@@ -29,6 +30,8 @@ CA_CERTIFICATE = "ca.pem"
 CA_KEY = "ca.key"
 CERTIFICATE = "server.pem"
 KEY = "server.key"
+METRICS_TOKEN = "metrics-token"
+"""The file in the operator's folder from which Prometheus reads the machines' metricsToken."""
 Folders = dict[str, dict[str, bytes]]
 """The content of each file, by its folder and its name."""
 
@@ -71,6 +74,8 @@ class NewCluster:
         texts[APPLICATIONS] = self._client_file("For applications, and for their sidecar proxies.", self.application)
         texts[OPERATOR] = self._client_file("For the operator's commands. Do not give this file to applications.", self.root)
         folders = {name: {CONF: text.encode()} for name, text in texts.items()}
+        if self.has_users:
+            folders[OPERATOR][METRICS_TOKEN] = f"{derived_metrics_token(self.brokers)}\n".encode()
         if self.has_tls:
             from trmq.tls.authority import Authority, new_key
 
@@ -117,6 +122,8 @@ class NewCluster:
                 f"initApplicationUser={as_json(self.application, FIRST_USER)}",
                 f"initApplicationGroups={self.groups}",
             ]
+        else:
+            lines += ["", "authenticationEnabled=false"]
         return "\n".join([*lines, ""])
 
     def _client_file(self, purpose: str, user: Credentials) -> str:

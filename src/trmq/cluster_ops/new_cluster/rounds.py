@@ -50,7 +50,9 @@ def begin_secret_change(folder: ClusterFolder) -> None:
     old = as_json(config.inner_credentials, INNER_USER)
     new = as_json(new_user(config.inner_credentials.access_key), INNER_USER)
     folder.notes.former_secrets[old] = 0
-    _begin(folder, OF_SECRET, Step({SECOND_SECRET: new}), Step({SECRET: new, SECOND_SECRET: old}), Step({SECOND_SECRET: None}))
+    # The default token follows the secret. Prometheus has the present one, so the files keep that.
+    learn_new = Step({SECOND_SECRET: new, "metricsToken": config.metrics_token or None})
+    _begin(folder, OF_SECRET, learn_new, Step({SECRET: new, SECOND_SECRET: old}), Step({SECOND_SECRET: None}))
 
 
 def lend_former_secret(folder: ClusterFolder, secret: Credentials) -> None:

@@ -1,4 +1,4 @@
-"""What the files of a cluster with users still lack, compared with those of `trmq cluster init`.
+"""The name servers and controllers that are still open in a cluster whose brokers have users.
 
 This is advice, and neither a problem nor a warning. So a check that passed before an upgrade still passes.
 """
@@ -36,8 +36,4 @@ def protection_advice(reports: Sequence[BrokerReport], listings: Sequence[Listin
             f"anybody can change the master at the controllers {', '.join(controller.open_nodes)}: "
             f"add {KEY} to the file of each trmq controller, {WITH_USERS}"
         )
-    if not advice:  # an operator who has added that key has read the rest too, or has declined it
-        return []
-    if any(config.get("consoleLoginRequired") != "true" for config in configs):
-        advice.append("a console shows topics and groups without a login: add consoleLoginRequired=true to each broker's file")
     return advice

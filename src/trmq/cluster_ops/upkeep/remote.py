@@ -98,10 +98,14 @@ class Remote:
         """Give a machine its files, other than trmq.conf. The servers take up a new certificate without a restart."""
         await self.run(host, "copy its files", *_write({name: content for name, content in files.items() if name != CONF}))
 
+    async def replace_settings(self, host: str, file: bytes) -> None:
+        """Replace a machine's trmq.conf without a restart. The new file must mean the same to the running servers."""
+        await self.run(host, "take its settings", *_write({CONF: file}))
+
     async def restart(self, host: str, files: Mapping[str, bytes], command: str | None = None) -> None:
         """Stop a machine's service if it runs, run the operator's `command`, and start the service with these files.
 
-        trmq.conf is replaced only while the service is stopped. So a running service has the file that `inspect` reads.
+        trmq.conf is replaced while the service is stopped. So a running service has the settings that `inspect` reads.
         """
         draft = f"{CONF}.next"
         lines = _write({draft if name == CONF else name: content for name, content in files.items()})

@@ -25,6 +25,7 @@ from trmq.wire.signature import AWAITS_USERS
 from .differences import changed_keys, is_file_of, refuse_older_folder, refuse_other_folder, store_paths, values_in
 from .group_view import GroupView
 from .lookout import Lookout
+from .preparation import announce_metrics_token, keep_without_users
 from .remote import HOME, REVISION, MachineFailed, MachineState, Remote
 from .voters import change_voters, wanted_voters
 
@@ -73,8 +74,10 @@ class Roll:
         views = await self._lookout.groups()
         running = [host for host in self._hosts if states[host].is_active or _answers(host, views)]
         stopped = [host for host in self._hosts if host not in running]
-        reasons = {host: reason for host in running if (reason := self._reason_to_restart(host, states[host]))}
         self._check_machines(states, running)
+        announce_metrics_token(self._folder, views, self._report)
+        states = await keep_without_users(self._folder, self._remote, states, self._report, is_dry_run=self._options.is_dry_run)
+        reasons = {host: reason for host in running if (reason := self._reason_to_restart(host, states[host]))}
         self._check_cluster(states, views, restarts=bool(reasons))
         if self._options.is_dry_run:
             self._say_plan(stopped, reasons)

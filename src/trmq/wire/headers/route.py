@@ -29,7 +29,8 @@ class GetRouteInfo(Header):
 class RegisterBroker(Header):
     """REGISTER_BROKER (103). Addresses are `host:port`; `body_crc32` is that of the body as sent, 0 when the broker did not compute it.
 
-    A voting trmq broker adds its generation if that is above 0, and a mark if it is a standby.
+    A voting trmq broker adds its generation if that is above 0, and a mark if it is a standby. A trmq broker that has the brokers' secret
+    says whether it checks users. If it does, it answers TRMQ_GET_VISIBLE_NAMES on this connection.
     """
 
     broker_name: str
@@ -44,6 +45,7 @@ class RegisterBroker(Header):
     zone_name: str | None = msgspec.field(default=None, name="__ZONE_NAME")
     trmq_generation: Int32 | None = None
     trmq_standby: bool | None = None
+    trmq_checks_users: bool | None = None
 
 
 class RegisterBrokerResponse(Header):

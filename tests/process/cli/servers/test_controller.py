@@ -37,6 +37,6 @@ def test_an_id_that_is_not_in_the_list_is_one_sentence(tmp_path):
 
 
 def test_a_forgotten_id_is_named_when_its_address_is_on_another_machine(tmp_path):
-    done = trmq("controller", "--peers", "n0-192.0.2.1:9878", "--store", tmp_path)
+    done = trmq("controller", "--peers", "n0-192.0.2.1:9878", "--no-users", "--store", tmp_path)
     assert done.code == 2
     assert "192.0.2.1 is not an address of this machine: check controllerDLegerSelfId" in done.err

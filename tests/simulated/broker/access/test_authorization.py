@@ -28,7 +28,7 @@ NESTED = {
     "topicList": ["T"],
     "groupNameList": ["g"],
 }
-FREE = {RequestCode.UNREGISTER_CLIENT, RequestCode.NOTIFY_BROKER_ROLE_CHANGED}
+FREE = {RequestCode.UNREGISTER_CLIENT, RequestCode.NOTIFY_BROKER_ROLE_CHANGED, RequestCode.TRMQ_GET_VISIBLE_NAMES}
 IN_RECORD = {RequestCode.END_TRANSACTION, RequestCode.RESUME_CHECK_HALF_MESSAGE}
 """A test of their own covers these."""
 

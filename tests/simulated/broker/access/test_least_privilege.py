@@ -57,7 +57,7 @@ async def test_another_user_cannot_take_over_the_replies_of_a_connected_client(a
 
 async def test_a_reply_goes_to_the_user_who_asked_although_another_has_taken_the_client_id(autojump_clock: MockClock) -> None:
     """The broker of the reply has never seen the request, as after a restart or in another broker group."""
-    async with running(**SECURED, bind_replies_to_user=True) as lab:
+    async with running(**SECURED) as lab:
         root, shop = await signing(lab, ROOT), await member(lab, "shop", "Topic:T Pub")
         await root.send("T")
         await shop.send("T", b"request", TO_CLIENT)
@@ -80,10 +80,10 @@ async def test_a_reply_goes_to_the_user_who_asked_although_another_has_taken_the
 @pytest.mark.parametrize(
     ("binds", "more"),
     [(False, {}), (True, {"CLUSTER": "C"}), (True, {"RETRY_TOPIC": "T"}), (True, {"TRMQ_MOVED_FROM": "a"})],
-    ids=["default", "forwarded", "retried", "moved"],
+    ids=["declined", "forwarded", "retried", "moved"],
 )
-async def test_a_request_gets_no_mark_by_default_or_from_a_resend(autojump_clock: MockClock, binds: bool, more: dict[str, str]) -> None:
-    async with running(**SECURED | ({"bind_replies_to_user": True} if binds else {})) as lab:
+async def test_a_request_gets_no_mark_if_declined_or_from_a_resend(autojump_clock: MockClock, binds: bool, more: dict[str, str]) -> None:
+    async with running(**SECURED, bind_replies_to_user=binds) as lab:
         root, shop = await signing(lab, ROOT), await member(lab, "shop")
         await shop.heartbeat("", producer="p")
         await root.send("T", b"request", without_control(TO_CLIENT | more, "T"))

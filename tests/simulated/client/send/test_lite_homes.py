@@ -87,7 +87,7 @@ async def test_a_send_waits_for_the_return_of_its_group(autojump_clock):
 @pytest.fixture
 def no_counts(monkeypatch):
     """The roster names no topics, as for Apache's brokers."""
-    monkeypatch.setattr(Roster, "_topic_tables", lambda self, name: [])
+    monkeypatch.setattr(Roster, "_with_topics", lambda self, name: [])
 
 
 def before_the_roster(monkeypatch, step) -> None:

@@ -25,6 +25,7 @@ from trmq.errors import RemoteProtocolError
 from trmq.host import Host
 from trmq.remoting import Connection
 from trmq.remoting.authenticator import UNKNOWN_USER, Authenticator, Proofs, checked_user
+from trmq.runtime.signals import Signal
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command
 from trmq.wire.signature import ACCESS_KEY, NOT_AUTHENTICATED
@@ -64,6 +65,9 @@ class Guard:
         self.sessions: dict[Connection, ConnectionUsers] = {}
         self.client_ids = ClientIds()
         self.marks_requests = config.bind_replies_to_user
+        self.marks_are_understood = True
+        """False while another master could not deliver the reply to a marked request. `reply_marks.py` keeps it current."""
+        self.request_seen = Signal()
         self._refused = Counter[str]()
         self._untold = Counter[str]()
         """The refusals of each kind since its last log line."""

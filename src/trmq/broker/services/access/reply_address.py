@@ -2,7 +2,7 @@
 
 With `bindRepliesToUser`, the broker appends a *mark* of the user to the request's REPLY_TO_CLIENT. Each replier copies that property into
 its reply. So any broker knows whose reply it is without a table, also after a restart or a failover. Marks are understood without the key
-too. It is off by default, because Apache's brokers and older ones of trmq would take the mark for a part of the client id.
+too. Apache's brokers would take the mark for a part of the client id, so by default it is left out beside them (`reply_marks.py`).
 """
 
 from __future__ import annotations
@@ -40,6 +40,9 @@ def mark_request(guard: Guard, clients: Clients[Connection], send: Command) -> N
 
     A request that is forwarded, retried or moved by another user keeps its mark, or stays without one.
     """
+    guard.request_seen.set()
+    if not guard.marks_are_understood:
+        return
     for field in "i", "properties":
         properties = send.ext.get(field, "")
         address = property_of(properties, REPLY_TO_CLIENT)

@@ -24,6 +24,8 @@ import msgspec
 import trio
 
 from trmq.broker.base.turns import finished, joined_in_steps
+from trmq.broker.services.access.users import UserTable
+from trmq.broker.services.access.visibility import tell_name_server
 from trmq.broker.tables.topics import TopicTable
 from trmq.common.record import CRC_MASK
 from trmq.config import BrokerConfig
@@ -281,7 +283,8 @@ class Registration:
     Call `run` when the port is bound, because the port is part of the broker's address.
     """
 
-    def __init__(self, host: Host, config: BrokerConfig, topics: TopicTable) -> None:
+    def __init__(self, host: Host, config: BrokerConfig, topics: TopicTable, users: UserTable) -> None:
+        self._users = users
         self.config = config
         self.topics = topics
         self.period_s = min(max(config.register_name_server_period / 1000, PERIOD_MIN_S), PERIOD_MAX_S)
@@ -413,9 +416,14 @@ class Registration:
         self.refresh()
 
     def notified(self, conn: Connection, command: Command) -> Answer:
-        """Handle a name server's notice that this broker was replaced. A new registration verifies it."""
+        """Handle a request of a name server. A new registration verifies its notice that this broker was replaced."""
         if command.code == RequestCode.NOTIFY_MIN_BROKER_ID_CHANGE:
             self.refresh()
+        # The broker dials other servers too. None of those may try passwords here.
+        if command.code == RequestCode.TRMQ_GET_VISIBLE_NAMES and any(self.client.connected(link.address) is conn for link in self.links):
+            if self.topics.is_withheld:
+                raise RemoteProtocolError("this broker group waits for its users", ResponseCode.SYSTEM_BUSY)
+            return tell_name_server(self.config, self._users, command)
         return None
 
     def refresh(self) -> None:
@@ -502,6 +510,7 @@ class Registration:
             body_crc32=zlib.crc32(body) & CRC_MASK,
             trmq_generation=marks.generation or None,
             trmq_standby=marks.is_standby or None,
+            trmq_checks_users=config.authentication_enabled if config.inner_client_authentication_credentials else None,
         )
         return header, body
 

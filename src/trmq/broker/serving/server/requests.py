@@ -224,6 +224,7 @@ TABLE = (
     Request(Code.AUTH_GET_ACL, OneAcl, access.get_acl, "any", "Get", "cluster"),
     Request(Code.AUTH_LIST_ACL, ListAcls, access.list_acls, "any", "Get", "cluster"),
     Request(Code.TRMQ_COPY_USER, OneUser, access.copy_user, "master", "Update", "super"),
+    Request(Code.TRMQ_GET_VISIBLE_NAMES, None, access.visible_names, "any", "Get", "both"),
     Request(Code.TRMQ_GET_USERS, None, replica.own_table, "any", "Get", "super"),
     Request(Code.TRMQ_GET_TABLE, None, replica.own_table, "any", "Get", "super"),
     Request(Code.GET_BROKER_CONFIG, None, admin.get_config, "any", "Get", "cluster"),

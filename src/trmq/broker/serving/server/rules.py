@@ -56,9 +56,9 @@ OF_A_POP = ("ACK_MESSAGE", "CHANGE_MESSAGE_INVISIBLETIME")
 """These may name Apache's `%RETRY%GROUP_TOPIC`. They change only that group's progress, so the rights for the pop are enough."""
 TOPIC_SPELLINGS = ("topic", "Topic")
 """Handlers accept these from old clients, in place of a header's own name for its required topic."""
-NOTHING_NAMED = "UNREGISTER_CLIENT VIEW_MESSAGE_BY_ID END_TRANSACTION RESUME_CHECK_HALF_MESSAGE"
-"""Requests that need no right at the gate. A client unregisters only its own user's connections. The other handlers check the topic of the
-record that they find (ref:features#T9)."""
+NOTHING_NAMED = "UNREGISTER_CLIENT VIEW_MESSAGE_BY_ID END_TRANSACTION RESUME_CHECK_HALF_MESSAGE TRMQ_GET_VISIBLE_NAMES"
+"""Requests that need no right at the gate. A client unregisters only its own user's connections, and learns only its own user's view. The
+other handlers check the topic of the record that they find (ref:features#T9)."""
 ALSO_WITH = {
     "Sub": "GET_MAX_OFFSET GET_MIN_OFFSET SEARCH_OFFSET_BY_TIMESTAMP GET_EARLIEST_MSG_STORETIME GET_TOPIC_CONFIG QUERY_MESSAGE "
     "CONSUME_MESSAGE_DIRECTLY GET_SUBSCRIPTIONGROUP_CONFIG",

@@ -72,7 +72,7 @@ async def _are_all_groups(round_: Round, topic: str, names: set[str]) -> bool:
             body = await ask(round_, name_server, RequestCode.GET_KVLIST_BY_NAMESPACE, {"namespace": ROSTER}, timeout=ASK_S)
             async for name, text in paced((await finished(decode_in_steps(body, KVTable))).table.items()):
                 entry = RosterEntry.decode(text)
-                if entry.cluster == broker.config.broker_cluster_name if entry.topics is None else topic in entry.topics:
+                if entry.queues_of(topic) is not None if entry.knows_topics else entry.cluster == broker.config.broker_cluster_name:
                     listed.add(name)
     return bool(listed) and listed <= names
 

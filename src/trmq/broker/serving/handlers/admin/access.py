@@ -29,6 +29,7 @@ from trmq.broker.services.access.policy import (
     without_effect,
 )
 from trmq.broker.services.access.users import PATH, TOO_LARGE, USER_BYTES_MAX, User, Users
+from trmq.broker.services.access.visibility import tell_visible_names
 from trmq.broker.services.cluster.missed_rights import note_missed_change
 from trmq.broker.state.process import BrokerProcess
 from trmq.broker.state.round import Round
@@ -341,6 +342,12 @@ def get_user(round_: Round, conn: Connection, command: Command) -> Answer:
     body = b"" if user is None else encode_body(_user_info(broker, user))
     facts = {GRPC_VALID: signed, AWAITS_USERS: broker.topics.is_withheld}
     return encode_response(command, ResponseCode.SUCCESS, {key: "true" for key in facts if facts[key]} or None, body=body)
+
+
+def visible_names(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
+    """Answer with the names that the caller may see."""
+    broker = round_.broker
+    return tell_visible_names(broker.config, broker.guard.caller(command), conn.peer[0], command)
 
 
 def list_users(round_: Round, conn: Connection, command: Command) -> HandlerSteps:

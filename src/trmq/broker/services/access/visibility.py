@@ -1,0 +1,60 @@
+"""Answers TRMQ_GET_VISIBLE_NAMES (`wire/visible_names.py`).
+
+A user sees the name of each topic and group on which it has any right. A user whom the broker gives its whole list sees all of them.
+"""
+
+from __future__ import annotations
+
+from trmq.config import BrokerConfig
+from trmq.errors import RemoteProtocolError
+from trmq.remoting import HandlerSteps
+from trmq.remoting.authenticator import matching_password
+from trmq.runtime.pacing import Pace
+from trmq.wire.bodies import encode_body
+from trmq.wire.bodies.access import ACTIONS
+from trmq.wire.codes import ResponseCode
+from trmq.wire.command import Command, encode_response
+from trmq.wire.fastjson import Steps
+from trmq.wire.signature import NOT_AUTHENTICATED
+from trmq.wire.visible_names import ALL_NAMES, RETRY_TOPICS, SignedBy, VisibleNames
+
+from .policy import Need
+from .users import Account, UserTable
+
+LISTING = ("List", "Get")
+
+
+def tell_name_server(config: BrokerConfig, users: UserTable, command: Command) -> HandlerSteps:
+    """Check the signature that a name server has passed on, and answer with that user's view. The name server delays guesses."""
+    header = command.header(SignedBy)
+    account = users.account(header.username)
+    password = matching_password(header.client_signature, b"", command.body, () if account is None else account.secrets)
+    if account is None or password is None or not account.user.enabled:
+        raise RemoteProtocolError(NOT_AUTHENTICATED, ResponseCode.NO_PERMISSION)
+    return tell_visible_names(config, account, header.client_ip, command)
+
+
+def tell_visible_names(config: BrokerConfig, account: Account | None, ip: str, command: Command) -> HandlerSteps:
+    """Answer with the view of a user at the address `ip`. There is no account if the request needs no user."""
+    names = ALL_NAMES
+    if config.authorization_enabled and account is not None and not account.user.is_super:
+        names = yield from _visible_names(account, ip, config.broker_cluster_name)
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(names))
+
+
+def _visible_names(account: Account, ip: str, cluster: str) -> Steps[VisibleNames]:
+    """Judge each resource of the user's policy. All names for which it is the most specific resource share that verdict."""
+    policy = account.policy
+    if policy.allows(Need(("Get",), f"Cluster:{cluster}"), ip):  # the broker's state has all names
+        return ALL_NAMES
+    rules = {f"{kind}:*": True for kind in ("Topic", "Group") if policy.allows(Need(LISTING, f"{kind}:*"), ip)}
+    listed = tuple(resource.removesuffix("*") for resource in rules)
+    if "Topic:*" in rules:
+        rules[RETRY_TOPICS] = True
+    pace = Pace()
+    for entry in account.user.entries:
+        if not entry.resource.startswith(listed):
+            rules[entry.resource] = policy.allows(Need((), entry.resource, implied_by=ACTIONS), ip)
+        if pace.due():
+            yield
+    return VisibleNames(rules)

@@ -1,0 +1,58 @@
+"""The console shows a visitor only the topics and consumer groups on which that user has a right. The time is simulated."""
+
+import json
+
+import pytest
+import trio
+
+from host.console.simulated import running
+from trmq.console.logins import RECHECK_S
+from trmq.console.watcher import UNVISITED_S
+
+pytestmark = pytest.mark.slow
+
+PAGES = "overview", "timeline", "topics", "topic-names", "groups", "topic?name=orders", "group?name=billing"
+
+
+async def fill(console):
+    """The user "app" may consume orders as billing. Another group reads that topic too, and lags."""
+    admin = console.mq.admin
+    await admin.create_topic("payroll-acme")
+    async with console.mq.producer() as producer:
+        for topic in "orders", "orders", "payroll-acme":
+            await producer.send(topic, b"x")
+    for topic, group in ("orders", "billing"), ("orders", "audit-acme"), ("payroll-acme", "audit-acme"):
+        async with console.mq.consumer(topic, group=group, from_where="first") as consumer:
+            await (await anext(consumer)).ack()
+    await admin.access.allow("app", "Topic:orders", "Sub")
+    await admin.access.allow("app", "Group:billing", "Sub")
+    await trio.sleep(max(UNVISITED_S.values()))
+
+
+async def text_of(console, token):
+    answers = [await console.request("GET", f"/api/{page}", token) for page in PAGES]
+    assert {status for status, _ in answers} == {200}
+    return json.dumps(answers)
+
+
+async def test_no_page_has_a_name_on_which_the_visitor_has_no_right(autojump_clock):
+    async with running() as console:
+        await fill(console)
+        of_operator = await text_of(console, await console.log_in("root", "root-secret"))
+        assert "payroll-acme" in of_operator
+        assert "audit-acme" in of_operator
+        token = await console.log_in()
+        assert "acme" not in await text_of(console, token)
+        assert (await console.request("GET", "/api/topic-names", token))[1] == ["orders"]
+        assert [row["group"] for row in (await console.request("GET", "/api/groups", token))[1]["groups"]] == ["billing"]
+        assert await console.status("topic?name=payroll-acme", token) == 403
+        assert await console.status("group?name=audit-acme", token) == 403
+
+
+async def test_a_login_follows_a_change_of_the_permissions(autojump_clock):
+    async with running() as console:
+        await fill(console)
+        token = await console.log_in()
+        await console.mq.admin.access.revoke("app", "Topic:orders")
+        await trio.sleep(RECHECK_S)
+        assert await console.status("topic?name=orders", token) == 403
