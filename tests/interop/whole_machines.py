@@ -60,6 +60,7 @@ class Machine:
         ip("link set lo up", f"address add {self.ip}/24 dev eth0", "link set eth0 up", prefix=self.there)
         self.source: Path | None = None
         """The folder `src` of another release, which runs from the next start on."""
+        self.environment: Mapping[str, str] = SMALL_STORE_ENV
         self.server = self._server([])
 
     def path(self, text: str) -> Path:
@@ -72,7 +73,7 @@ class Machine:
         self.there += ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts)]
 
     def _server(self, words: Sequence[str]) -> Server:
-        server = Server(self.root, "trmq", words, SMALL_STORE_ENV, self.source)
+        server = Server(self.root, "trmq", words, self.environment, self.source)
         server.command[:0] = [*self.there, *FEW_FILES]
         return server
 

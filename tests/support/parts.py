@@ -81,6 +81,7 @@ SLOW_PARTS = {
     "drills": (
         "interop/servers/test_three_machines.py",
         "interop/servers/test_protected_machines.py",
+        "interop/servers/test_small_disks.py",
         "interop/servers/test_machines.py",
         "interop/servers/test_lost_machine.py",
         "interop/servers/test_damage.py",
