@@ -1,4 +1,4 @@
-"""The broker of `commands.py`: its tables are written as files, and its messages are sent in batches."""
+"""The broker of `commands.py` and `cleaner.py`: its tables are written as files, and its messages are sent in batches."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FILES = {"mappedFileSizeCommitLog": 256 << 20, "maxHashSlotNum": 5_000_000, "max
 
 
 @contextmanager
-def large_broker(topics: int, groups: int) -> Iterator[Server]:
+def large_broker(topics: int, groups: int, **settings: object) -> Iterator[Server]:
     """Run `trmq serve` with the topics `topic0`... and the groups `group0`..., and with the topic `orders` and its group `billing`.
 
     Each group has a retry topic, and offsets in an equal share of the topics.
@@ -40,7 +40,7 @@ def large_broker(topics: int, groups: int) -> Iterator[Server]:
         "subscriptionGroup": {"subscriptionGroupTable": {group: {"groupName": group} for group in retry_topics.values()}},
         "consumerOffset": {"offsetTable": offsets},
     }
-    with TemporaryDirectory(prefix="bench-") as folder, Server(Path(folder), flushDiskType="ASYNC_FLUSH", **FILES) as server:
+    with TemporaryDirectory(prefix="bench-") as folder, Server(Path(folder), flushDiskType="ASYNC_FLUSH", **FILES | settings) as server:
         (server.store / "config").mkdir(parents=True)
         for name, table in tables.items():
             (server.store / "config" / f"{name}.json").write_text(json.dumps(table))

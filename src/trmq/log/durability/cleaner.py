@@ -34,7 +34,7 @@ from trmq.log.durability.clock_file import ClockFile
 from trmq.log.durability.durability import Durability
 from trmq.log.durability.retention_policy import RetentionPolicy
 from trmq.runtime.durable_file import replace_file, sync_name
-from trmq.runtime.signals import paced
+from trmq.runtime.signals import Signal, paced
 from trmq.runtime.watermark import Watermark
 
 NOTE_S = 600.0
@@ -74,12 +74,27 @@ class Cleaner:
         self._noted_s = -inf
         self._written = written
         self._pause = trio.CancelScope()
+        self._cleans = Signal()
         self._asked_below = 0
         self._unseen: list[float] = []
         """When the segments were removed whose space the file system has not shown as free."""
 
     async def run(self) -> None:
         """Run a round every `clean_interval_s`, until cancelled. Also remove the files of deleted topics, and save the clock."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch_during_rounds)
+            await self._run_rounds()
+
+    async def _watch_during_rounds(self) -> None:
+        """Go on comparing the disk with its limits during a long round. With many queues, a round may take minutes."""
+        while True:
+            await self._cleans.wait()
+            await trio.sleep(AGAIN_S)
+            if self._cleaning.locked():
+                self._admit()
+                self._cleans.set()
+
+    async def _run_rounds(self) -> None:
         while True:
             began = trio.current_time()
             self._pause = trio.CancelScope()
@@ -163,6 +178,7 @@ class Cleaner:
         is_hour = self._is_hour(now_ms or self._clock.now_ms())  # so an idle broker also notices a wall clock that was set
         async with self._cleaning:
             self.rounds += 1
+            self._cleans.set()
             level = self._admit().level
             self.policy.begin_round(is_filling=level is not Pressure.NONE)
             gone = 0

@@ -88,12 +88,12 @@ async def _has_unread(opened: OpenStore, opened_max: int | None) -> bool | None:
     async for group, known in paced((await finished(known_topics(broker.offsets, broker.topics))).items(), pace):
         for topic in consumed_topics(broker, group, known):
             readers.setdefault(topic, []).append(group)
-    ends = indexes.ends_by_topic()
     async for topic in paced(list(broker.topics.table), pace):
         if (config := broker.topics.table.get(topic)) is None or is_system_topic(topic) or topic.endswith(REPLY_TOPIC_SUFFIX):
             continue
         # This saves opening the queues of a topic that is read to its end.
-        if is_large and _is_at_ends(broker.offsets, topic, ends.get(topic, {}), readers.get(topic, ())):
+        ends = {queue_id: end for queue_id in range(width(config)) if (end := indexes.known_end(topic, queue_id))}
+        if is_large and _is_at_ends(broker.offsets, topic, ends, readers.get(topic, ())):
             continue
         async for queue_id in paced(range(width(config)), pace):
             if (topic, queue_id) in indexes.closed:
