@@ -9,6 +9,7 @@ Each message has one of four tags, a key of its own, and user properties with va
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal
 
@@ -21,7 +22,8 @@ from trmq.cli.base.progress import note_progress
 from trmq.cli.base.session import addresses, with_client
 from trmq.client import Client, Consumer, FromWhere, Producer, SendStatus
 from trmq.client.values.messages import Message, MessageOptions
-from trmq.errors import ConfigError, TrmqError
+from trmq.errors import ConfigError, RemoteRefused, TrmqError
+from trmq.wire.retention import RESERVE_TIME, TRIAL_GROUP_PREFIX
 
 now = trio.current_time
 TAGS = ("created", "paid", "shipped", "closed")
@@ -170,9 +172,17 @@ def bench(
 
 
 async def ensure(mq: Client, topic: str) -> None:
-    """Create the topic if it does not exist."""
-    if topic not in await mq.admin.topics():
-        await mq.admin.create_topic(topic, queues=4)
+    """Create the topic if it does not exist. Its messages expire after an hour, so that they keep no later ones in the log."""
+    if topic in await mq.admin.topics():
+        return
+    await mq.admin.create_topic(topic, queues=4)
+    with suppress(RemoteRefused):  # Apache's broker has no such time, and deletes unread messages anyway
+        await mq.admin.create_topic(topic, queues=4, attributes={RESERVE_TIME: "1"})
+
+
+def trial_group() -> str:
+    """A new consumer group, for which no broker keeps messages."""
+    return f"{TRIAL_GROUP_PREFIX}bench_{int(now() * 1000)}"
 
 
 async def send(producer: Producer, load: Load, run: Measurements, begin: float) -> None:
@@ -239,8 +249,7 @@ async def consume(mq: Client, load: Load, count: int, run: Measurements) -> floa
             note_progress(f"filling {topic}: {at:,} of {missing:,}")
     note_progress(f"reading {topic}")
     run.measuring = True
-    group = f"bench_{int(now() * 1000)}"
-    async with mq.consumer(topic, group=group, from_where=FromWhere.FIRST) as consumer:
+    async with mq.consumer(topic, group=trial_group(), from_where=FromWhere.FIRST) as consumer:
         started = now()
         first = None
         for _ in range(count):
@@ -265,10 +274,7 @@ async def end_to_end(mq: Client, producer: Producer, load: Load, rate: float, wa
         # The body begins with the due time, from which `receive` computes the latency.
         await producer.send(load.topic, (b"%f " % begin).ljust(len(load.body), b"x"), **load.options())
 
-    async with (
-        mq.consumer(load.topic, group=f"bench_{int(now() * 1000)}", from_where=FromWhere.LAST) as consumer,
-        trio.open_nursery() as nursery,
-    ):
+    async with mq.consumer(load.topic, group=trial_group(), from_where=FromWhere.LAST) as consumer, trio.open_nursery() as nursery:
         await consumer.assigned()
         nursery.start_soon(receive, consumer)
         took = await drive(one, max(64, int(rate / 10)), rate, warm, seconds, run)
