@@ -242,10 +242,9 @@ def a_pause_keeps_the_order(history: History) -> Witnesses:
     "if it is set to start at the last offset (CONSUME_FROM_LAST_OFFSET). This also holds for new queues in another broker group. A new "
     "consumer group with that setting is treated differently: if there is no fault, its push consumer receives none of the stored "
     "messages of a queue whose first message is already deleted. Exception: if a broker group was added without `trmq cluster add` while "
-    "a consumer group was stopped, that consumer group may skip the new broker group's messages when it starts again. That can happen if "
-    "the new broker group cannot ask the topic's older broker groups since when the consumer group reads the topic: for example, if "
-    "these run Apache's brokers, were removed with `trmq ha retire`, or belong to another cluster. Exception: a stopped broadcasting "
-    "consumer may skip the messages in new queues.",
+    "a consumer group was stopped, that consumer group may skip the new broker group's messages if the new broker group has never "
+    "reached the topic's older broker groups: for example, if these refuse its secret, or belong to another cluster. Exception: a stopped "
+    "broadcasting consumer may skip the messages in new queues.",
     source=STARTS,
     kind="eventually",
     modes=FEATURE_MODES,

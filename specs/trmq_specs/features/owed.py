@@ -17,6 +17,8 @@ Apache's broker deletes a file when it is old or the disk is full, whether its m
 - No message of the trace topic is owed to anybody.
 - A message is not owed to a group whose push consumers have all been running without its topic for a minute.
 - A message that is older than its topic's own retention time (`--keep`) is owed only to the groups of `--until-read` (P-KEEP-1).
+- A group that has subscribed only at another broker group is owed nothing on a full disk if this master has not reached that broker group
+  since it began, or if that broker group runs Apache RocketMQ.
 - A master that runs Apache RocketMQ, or trmq before 0.6, deletes unread messages, and its slaves follow it.
 """
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC
-from trmq.wire.headers.base import Header
+from trmq.wire.headers.base import Header, Int32
 from trmq.wire.names import check_group
 
 # The topic's attributes. The first has hours, or -1 for the broker's fileReservedTime. The second has the consumer groups that must have
@@ -103,6 +103,24 @@ class SlaveRoom(Header):
     """The slave's disk is filling, so the master shall delete the finished messages below this log offset."""
     trmq_is_full: bool = False
     """The slave's disk is above the limit for sends."""
+
+
+class GetSubscribers(Header):
+    """Fields by which a master asks another broker group, with GET_ALL_CONSUMER_OFFSET, for one page of its subscribers.
+
+    Apache's broker and trmq 0.5 ignore them, and answer with their table of offsets.
+    """
+
+    trmq_known_digest: str = ""
+    """If the list still has this digest, its first page is not sent."""
+    trmq_page: Int32 | None = None
+
+
+class GetSubscribersResponse(Header):
+    trmq_digest: str = ""
+    trmq_pages: Int32 = 0
+    trmq_master_of: str = ""
+    """The name of the broker group. A slave leaves it empty."""
 
 
 class EndSubscription(Header):

@@ -24,6 +24,7 @@ from trmq.broker.features.pop.progress import Place
 from trmq.broker.features.pop.service import Pops
 from trmq.broker.features.retention.carrier import Carrier
 from trmq.broker.features.retention.debts import Debts, Progresses, Unfinished
+from trmq.broker.features.retention.elsewhere import Elsewhere
 from trmq.broker.features.retention.expiry import TopicExpiry
 from trmq.broker.features.retention.owed import OwedMessages
 from trmq.broker.features.retention.policy import BrokerRetention
@@ -119,6 +120,7 @@ class OpenStore:
     log_start: WhileStoreRunsRounds[LogStart]
     retention: WhileStoreRunsRounds[TopicExpiry]
     owed: WhileStoreRunsRounds[OwedMessages]
+    elsewhere: WhileStoreRunsRounds[Elsewhere]
     retention_policy: WhileStoreRunsRounds[BrokerRetention]
 
     def __init__(self, broker: BrokerProcess, service: StoreService, group_file: GroupFile, identity: Identity) -> None:
@@ -208,12 +210,14 @@ class OpenStore:
         self.retention = TopicExpiry(self.services, self._is_working_master, self.note_hidden, self._deletions_shared, self.carrier)
         progresses = Progresses(self.delay.safe.first_undelivered, self.delay.safe.note, self._unacknowledged)
         self.owed = OwedMessages(self.services, Debts(self.services, progresses), self.carrier, self._is_working_master)
+        self.elsewhere = Elsewhere(self.services)
         self.retention_policy = cleaner.policy = BrokerRetention(
             broker=self.services,
             features=self.features,
             log_start=self.log_start,
             expiry=self.retention,
             owed=self.owed,
+            elsewhere=self.elsewhere,
             carrier=self.carrier,
             reserve=broker.reserve,
         )

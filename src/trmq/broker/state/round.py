@@ -143,6 +143,9 @@ class Round:
         broker.housekeeping.offset_watch.begin_again()
         broker.disputes.begin_round(is_master=not broker.is_slave)
         nursery.start_soon(broker.disputes.run, lambda: self.replication.link_is_up)
+        opened.elsewhere.begin_round()
+        if not broker.is_slave:
+            nursery.start_soon(opened.elsewhere.run, remoting)
         opened.batcher.begin_round()
         opened.clock_keeper.begin_round(self.replication)
         holders = rule or self.replication.replicas

@@ -44,6 +44,7 @@ from .offset_text import Offsets, decode_offsets, entries_of, in_parts, joined
 from .pulled_offsets import PulledOffsets
 from .reset_announcements import ResetAnnouncements
 from .slave_commits import SlaveCommits
+from .subscribers_elsewhere import SubscribersElsewhere
 from .table import WHOLE, Entry, Key, Table
 
 T = TypeVar("T")
@@ -162,7 +163,7 @@ class OffsetTable(Table):
 
     The saved state is here: offsets, pending resets, start times, rewinds and owed commits. These share their keys, one file and the
     records of the log, and a commit, a reset or a deletion changes several of them in one step. A slave copies them with `ProgressCopy`,
-    which waits for the log. Three jobs that save nothing have their own classes: `pulled`, `quota`, and the announcements of resets.
+    which waits for the log. What is never saved has its own classes: `pulled`, `quota`, `elsewhere`, the announcements of resets.
 
     Invariants:
 
@@ -210,6 +211,7 @@ class OffsetTable(Table):
         """On a slave: the master's offsets of a copy that waits for the local log. In memory only."""
         self.began: dict[str, int] = {}
         """Since when (ms) groups consume topics; see `since_ms`."""
+        self.elsewhere = SubscribersElsewhere()
         self.provisional: dict[str, dict[int, int]] = {}
         """The queues whose start is provisional, each with the time (ms) that gave the start."""
         self.rewound: dict[str, int] = {}
@@ -422,9 +424,11 @@ class OffsetTable(Table):
 
     def begin(self, group: str, topic: str, ms: int | None = None) -> None:
         """Record that the group consumes the topic since `ms`, or since now. The earliest time wins. Otherwise the group would skip new
-        messages after the clock is set back."""
+        messages after the clock is set back. The time that another broker group has told counts too."""
         if ms is None:
             ms = self._now_ms()
+        if self.elsewhere.table and (told_ms := self.elsewhere.take(f"{topic}@{group}")) is not None:
+            ms = min(ms, told_ms)
         known_ms = self.since_ms(group, topic)
         is_first = known_ms is None and len(self.began) < BEGAN_MAX
         is_earlier = known_ms is not None and ms < known_ms
@@ -641,6 +645,7 @@ class OffsetTable(Table):
             self.rewound,
             self.provisional,
             self.chosen_at,
+            self.elsewhere.table,
         )
 
     # --- the records of the log

@@ -8,11 +8,13 @@ from support.patching import replace_handler
 from support.seeded import Patch, bug
 from trmq.broker.serving.handlers.consume import pull
 from trmq.broker.tables.metadata import Metadata
+from trmq.broker.tables.subscribers_elsewhere import SubscribersElsewhere
 from trmq.errors import DiskFull
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.segment import segment_name
 from trmq.log.index.index_file import IndexFile
 
+ELSEWHERE = "simulated/broker/disk/test_owed_elsewhere.py"
 DISK_TROUBLE = "simulated/broker/disk/test_disk_trouble.py"
 
 
@@ -51,3 +53,8 @@ def segments_are_renamed_in(patch: Patch) -> None:
         return original(self, base)
 
     patch.setattr(CommitLog, "_new_segment", new_segment)
+
+
+@bug(tests=[f"{ELSEWHERE}::test_a_full_disk_refuses_sends_and_names_the_stopped_group"])
+def only_own_subscribers_are_owed_messages(patch: Patch) -> None:
+    patch.setattr(SubscribersElsewhere, "is_owed", lambda self, key: False)

@@ -16,15 +16,28 @@ AT_A = trmq.MessageQueue("T", "a", 0)
 
 
 async def begin_elsewhere(lab: ClusterRig, mq: trmq.Client) -> None:
-    """The group consumes at the old broker. While it is away, broker a gets the topic and a backlog. Then the old broker crashes."""
+    """The group consumes at the old broker. While it is away, broker a gets the topic and a backlog. Then the old broker crashes.
+
+    Until then, a cannot reach it. Otherwise a would know the group, and need no provisional start.
+    """
+    for name in lab.brokers:
+        lab.world.net.cut(f"broker-{name}", "broker-old")
     await lab.start_broker("old")
     await mq.admin.create_topic("T", queues=1, broker=lab.address("old"))
     await fill_and_read(mq)
     await mq.admin.create_topic("T", queues=1)
     await trio.sleep(40)
+    await subscribe_first(mq)
     await fill(mq, BACKLOG)
     await trio.sleep(200)
     lab.crash("old")
+    lab.world.net.heal()
+
+
+async def subscribe_first(mq: trmq.Client) -> None:
+    """Let another group subscribe. A topic's first group would start at its oldest message anyway."""
+    async with mq.consumer("T", group="first"):
+        pass
 
 
 async def fill_and_read(mq: trmq.Client) -> None:

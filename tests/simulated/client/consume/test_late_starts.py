@@ -6,7 +6,7 @@ import pytest
 import trio
 
 import trmq
-from simulated.client.consume.late_starts import AT_A, BACKLOG, begin_elsewhere, member_gets
+from simulated.client.consume.late_starts import AT_A, BACKLOG, begin_elsewhere, member_gets, subscribe_first
 from simulated.client.consuming import Clock, fill
 from simulated.client.lab import pair, running, take
 from trmq.broker.serving.handlers.consume import offset
@@ -80,6 +80,7 @@ async def test_a_group_gets_nothing_older_than_itself_when_trmq_takes_a_store_of
 ) -> None:
     async with running("a", "old") as lab, lab.connect() as mq:
         await fill(mq, BACKLOG)
+        await subscribe_first(mq)
         await trio.sleep(200)
         table: OffsetTable = lab.brokers["old"].offsets
         table.since_ms = lambda *_: None
@@ -103,6 +104,7 @@ async def test_a_promoted_slave_knows_whether_the_start_is_final(seeks: bool, au
 async def test_a_broker_that_does_not_know_the_groups_age_moves_no_other_broker_back(autojump_clock: Clock, nothing_is_young: None) -> None:
     async with running() as lab, lab.connect() as mq:
         await fill(mq, BACKLOG)
+        await subscribe_first(mq)
         await trio.sleep(600)
         assert await member_gets(lab) == [3]
         await lab.start_broker("b")

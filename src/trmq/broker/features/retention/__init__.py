@@ -4,6 +4,7 @@
 finished it, unless the topic has its own retention time. The same holds for retries, delayed messages and dead letters.
 
     subscribers   which groups a topic's messages are owed to, and where a topic's first group starts
+    elsewhere     asks the other broker groups for their subscribers
     terms         for whom and for how long a topic keeps its messages; plain code
     debts         finds what is owed in each queue, and where it lies in the log
     carrying      decides whether the owed messages of the oldest files are few enough to be carried forward (`log.carried`)

@@ -11,6 +11,7 @@ from trmq.broker.tables.log_start import LogStart
 from trmq.log.durability.retention_policy import RetentionPolicy
 
 from .carrier import Carrier
+from .elsewhere import Elsewhere
 from .expiry import TopicExpiry
 from .owed import OwedMessages
 
@@ -34,6 +35,7 @@ class BrokerRetention(RetentionPolicy):
         log_start: LogStart,
         expiry: TopicExpiry,
         owed: OwedMessages,
+        elsewhere: Elsewhere,
         carrier: Carrier,
         reserve: Reserve,
     ) -> None:
@@ -43,8 +45,12 @@ class BrokerRetention(RetentionPolicy):
         self._log_start = log_start
         self._expiry = expiry
         self._owed = owed
+        self._elsewhere = elsewhere
         self._carrier = carrier
         self._reserve = reserve
+        self._is_filling = False
+        self._slave_needs_below = 0
+        """A slave with a filling disk has asked to delete the log below this offset."""
         self._decided_as_slave = False
         """The role in which `may_remove` was last answered."""
         self.elected: ElectedDisk | None = None
@@ -62,6 +68,7 @@ class BrokerRetention(RetentionPolicy):
         """A slave has told this master how full its disk is: see `SlaveRoom`."""
         if self.elected is not None:
             self.elected.hear_slave(broker_id, is_full=is_full)
+        self._slave_needs_below = max(self._slave_needs_below, free_below)
         self._broker.store_service.cleaner.free_below(free_below)
 
     def refusal(self) -> str | None:
@@ -72,6 +79,7 @@ class BrokerRetention(RetentionPolicy):
         return f"the disks of too many voters are full, sends are refused above {limit}; {remedy}"
 
     def begin_round(self, *, is_filling: bool) -> None:
+        self._is_filling = is_filling
         self._owed.begin_round()
         for feature in self._features if is_filling else ():
             feature.disk_is_filling()
@@ -83,6 +91,8 @@ class BrokerRetention(RetentionPolicy):
         """A master decides for its group. A slave follows it, and decides by itself only to make room for an election."""
         self._decided_as_slave = self._broker.is_slave
         if not self._decided_as_slave:
+            if not self._elsewhere.lets_delete(needs_room=self._is_filling or end <= self._slave_needs_below):
+                return False
             return self._log_start.master_may_remove() and await self._owed.release(end, reach) and await self._features.copied_out(end)
         if await self._log_start.master_has_removed(end):
             return await self._carrier.catch_up()

@@ -31,10 +31,12 @@ from trmq.wire.bodies.report import BrokerStatsData, BrokerStatsItem
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.admin import GetBrokerConfigResponse, ViewBrokerStatsData
+from trmq.wire.retention import GetSubscribers
 
 from .announced import announce, announced
 from .replicated import ON_BEHALF_OF, check_first_caller, request_to_master
 from .static_topic import drop_expired_parts
+from .subscription import list_subscribers
 
 logger = logging.getLogger("trmq.broker")
 
@@ -180,6 +182,8 @@ def _pass_on(round_: Round, conn: Connection, command: Command, shared: dict[str
 def all_consumer_offsets(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
     """Answer with the table of consumer offsets, and with the log's end. A trmq slave also gets trmq's own fields, such as resets."""
     opened = round_.opened
+    if (asked := command.header(GetSubscribers)).trmq_page is not None:
+        return Job(partial(list_subscribers, round_, command, asked.trmq_known_digest, asked.trmq_page))
     for_slave = WITH_RESETS in command.ext
     start = {HAS_CHANGES_BELOW: str(round_.changes.applied_below(opened.store.max_phy))} if for_slave else {}
     text = yield from joined_in_steps(round_.broker.offsets.pieces("slave" if for_slave else "apache"))

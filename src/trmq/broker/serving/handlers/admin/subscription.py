@@ -1,4 +1,4 @@
-"""TRMQ_END_SUBSCRIPTION: removes a consumer group from one topic, so that the topic's messages are no longer kept for it."""
+"""Lists the subscribers for another broker group, and removes a consumer group from one topic (TRMQ_END_SUBSCRIPTION)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,17 @@ from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
-from trmq.wire.retention import UNTIL_READ, EndSubscription, EndSubscriptionResponse, RetentionRule
+from trmq.wire.retention import UNTIL_READ, EndSubscription, EndSubscriptionResponse, GetSubscribersResponse, RetentionRule
+
+
+async def list_subscribers(round_: Round, command: Command, known_digest: str, page: int) -> bytes:
+    """Answer `GetSubscribers`. Only a request for the first page makes a new list."""
+    broker = round_.broker
+    subscribers = round_.opened.owed.debts.subscribers
+    listing = subscribers.last_listing if page else await subscribers.listing()
+    is_wanted = 0 <= page < len(listing.pages) and (page > 0 or listing.digest != known_digest)
+    header = GetSubscribersResponse(listing.digest, len(listing.pages), "" if broker.is_slave else broker.config.broker_name)
+    return encode_response(command, ResponseCode.SUCCESS, header, body=listing.pages[page] if is_wanted else b"")
 
 
 def end_subscription(round_: Round, conn: Connection, command: Command) -> Answer:
@@ -35,7 +45,7 @@ async def _end(round_: Round, command: Command, group: str, topic: str) -> bytes
     offsets = round_.broker.offsets
     await round_.changes.check()
     round_.opened.pops.check_offsets()
-    has_subscribed = offsets.since_ms(group, topic) is not None
+    has_subscribed = offsets.since_ms(group, topic) is not None or offsets.elsewhere.take(f"{topic}@{group}") is not None
     if has_subscribed:
         for queue_id in offsets.queues_of(group, topic):
             round_.opened.pops.table.drop(Place(group, topic, queue_id))
