@@ -64,7 +64,7 @@ class Machines:
             names = ["namesrv", "--bind", ip, "--store", f"names-{id}"]
             serve = ["serve", "--groups", str(len(GROUPS)), "--broker-name", GROUPS[0], "--bind", ip, "--store", id, "-n", self.name_server]
             serve += ["--voter", id, "--voters", voters] if mode == "vote" else ["--controller", CONTROLLER]
-            keys = SQL92 | ({"brokerIP1": hosts[id], "authenticationEnabled": "false"} if host_names else {})
+            keys = SQL92 | ({"brokerIP1": hosts[id]} if host_names else {})
             serve += [f"--set={key}={value}" for key, value in keys.items()]
             self.on[id] = [Server(home, f"names-{id}", names, CLEAN_ENV), Server(home, id, serve, SMALL_STORE_ENV)]
             there = net.add_host([ip], f"to-{id}")

@@ -6,8 +6,10 @@ import pytest
 import trio
 
 from host.console.simulated import running
+from trmq.cluster_ops.survey import replication
 from trmq.console.logins import RECHECK_S
 from trmq.console.watcher import UNVISITED_S
+from trmq.wire.retention import Holder
 
 pytestmark = pytest.mark.slow
 
@@ -56,3 +58,12 @@ async def test_a_login_follows_a_change_of_the_permissions(autojump_clock):
         await console.mq.admin.access.revoke("app", "Topic:orders")
         await trio.sleep(RECHECK_S)
         assert await console.status("topic?name=orders", token) == 403
+
+
+async def test_a_warning_about_the_disk_names_no_hidden_group(autojump_clock, monkeypatch):
+    monkeypatch.setattr(replication, "holder_warnings", lambda runtime: [str(Holder("payroll-acme", "audit-acme"))])
+    async with running() as console:
+        await fill(console)
+        (group,) = (await console.request("GET", "/api/overview", await console.log_in("root", "root-secret")))[1]["brokers"]
+        assert "audit-acme" in group["retention_warnings"][0]
+        assert "acme" not in await text_of(console, await console.log_in())

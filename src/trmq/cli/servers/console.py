@@ -8,8 +8,7 @@ from functools import partial
 import trio
 
 from trmq.cli.base.session import addresses, client_machine, client_user, config_file
-from trmq.cli.start.open_ports import open_console_error
-from trmq.config.fields import is_loopback
+from trmq.cli.start.open_ports import is_beyond_loopback, open_console_error
 from trmq.console import check_installed
 from trmq.console.port import LOOPBACK, listen
 from trmq.console.switches import Switches
@@ -31,7 +30,7 @@ def console(options: Namespace) -> int:
         credentials = client_user()
     require_login = options.require_login or (config is not None and config.console_login_required)
     bind = options.bind or LOOPBACK
-    if not (require_login or options.no_users or is_loopback(bind)):
+    if not (require_login or options.no_users) and is_beyond_loopback(bind):
         if credentials is None:
             raise open_console_error(bind)
         require_login = True

@@ -10,10 +10,14 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
+import trio
+
 from trmq.config import BrokerConfig, ControllerConfig, Loaded, NamesrvConfig
 from trmq.config.fields import is_loopback, peer_entries
 from trmq.config.metrics import MetricsConfig
 from trmq.errors import ConfigError
+from trmq.real_host import RealHost
+from trmq.remoting.lookup import fixed_ip, ips_of
 
 SWITCH = "authenticationEnabled"
 OPERATOR = {"initAuthenticationUser": '{"username":"root","password":"..."}'}
@@ -76,6 +80,14 @@ def open_console_error(host: str) -> ConfigError:
     )
 
 
+def is_beyond_loopback(host: str) -> bool:
+    """Whether other machines may reach a port on this host. A name is looked up, and one without an address counts as reachable."""
+    if (ip := fixed_ip(host)) is not None:
+        return not is_loopback(ip)
+    ips = trio.run(ips_of, RealHost("."), host)
+    return not (ips and all(map(is_loopback, ips)))
+
+
 def _declines(loaded: Loaded[Any], *further_keys: str) -> bool:
     """Whether the operator has switched users off by name. The server is known to check none."""
     is_off = not loaded.config.authentication_enabled and loaded.origins[SWITCH] != "default"
@@ -85,7 +97,7 @@ def _declines(loaded: Loaded[Any], *further_keys: str) -> bool:
 def _refuse(loaded: Loaded[Any], hosts: Iterable[str], server: str, harm: str, remedy: str, prefix: str) -> None:
     """Raise `ConfigError` if one of the hosts is not loopback. An empty one is a port without an address of its own."""
     for host in hosts:
-        if host and not is_loopback(host):
+        if host and is_beyond_loopback(host):
             raise ConfigError(
                 f"this {server} would listen on {host} without users, so anybody who can connect could {harm}: set {remedy}; "
                 f"or accept the risk with --no-users, or with {_settings(loaded, {SWITCH: 'false'}, prefix)}"

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from process.server import trmq
+from trmq.cli.start import open_ports
 from trmq.cli.start.open_ports import refuse_open_broker, refuse_open_controller, refuse_open_name_server, refuse_open_proxy
 from trmq.config import load_broker, load_controller, load_namesrv
 from trmq.errors import ConfigError
@@ -28,14 +30,14 @@ OPEN = [
     ("broker", f"bindAddress=0.0.0.0 {INNER}"),
     ("broker", "adminListenPort=10920 adminBindAddress=0.0.0.0"),
     ("broker", "metricsPort=5557 metricsPromExporterHost=0.0.0.0"),
-    ("broker", "enableDLegerCommitLog=true dLegerPeers=n0-mq1:40911 dLegerSelfId=n0"),
+    ("broker", "enableDLegerCommitLog=true dLegerPeers=n0-192.0.2.1:40911 dLegerSelfId=n0"),
     ("broker", "machines=mq1;mq2;mq3 machineName=mq1"),
     ("proxy", "bindAddress=0.0.0.0"),
     ("proxy", "machines=mq1;mq2;mq3 bindAddress=0.0.0.0"),
     ("namesrv", "bindAddress=0.0.0.0"),
     ("namesrv", f"bindAddress=0.0.0.0 {INNER} controllerAuthenticationEnabled=true"),
-    ("namesrv", "enableControllerInNamesrv=true controllerDLegerPeers=n0-mq1:9878"),
-    ("controller", "controllerDLegerPeers=n0-mq1:9878"),
+    ("namesrv", "enableControllerInNamesrv=true controllerDLegerPeers=n0-192.0.2.1:9878"),
+    ("controller", "controllerDLegerPeers=n0-192.0.2.1:9878"),
     ("controller", "controllerBindAddress=0.0.0.0"),
 ]
 CLOSED = [
@@ -73,6 +75,12 @@ def test_an_open_server_is_refused_and_each_way_out_of_its_error_works(server: s
 @pytest.mark.parametrize(("server", "settings"), CLOSED)
 def test_a_server_on_loopback_or_with_users_needs_no_flag(server: str, settings: str) -> None:
     assert refusal(server, settings) == ""
+
+
+@pytest.mark.parametrize(("ips", "is_refused"), [(["127.0.0.3"], False), (["127.0.0.3", "192.0.2.1"], True), ([], True)])
+def test_a_host_name_counts_as_its_addresses(ips: list[str], is_refused: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(open_ports, "ips_of", AsyncMock(return_value=ips))
+    assert bool(refusal("broker", "bindAddress=mq1")) == is_refused
 
 
 @pytest.mark.parametrize(("server", "variable"), [("broker", "TRMQ_BIND_ADDRESS"), ("namesrv", "TRMQ_NAMESRV_BIND_ADDRESS")])
