@@ -26,8 +26,8 @@ of Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-se
 - A commit of an offset may have no effect if the consumer dies before the broker has read the commit.
 - If the disk is slow, a committed offset may take longer than 5 s to reach the disk. Saving a commit takes several fsyncs.
 - After a broker has lost messages, new messages get their offsets, so the broker normally moves consumers back to the first of these
-  offsets. It may fail to move one of Apache's consumers back, if that consumer stores its own offset and connects again more than
-  `fileReservedTime` (the retention time) after the loss. That consumer then skips those new messages.
+  offsets. It may fail to move one of Apache's consumers back, if that consumer stores its own offset, and nothing that knew of the lost
+  messages has survived: no broker, and no name server. That consumer then skips those new messages.
 - trmq promises nothing about the delivery of a message that a filter excluded, or that retention, compaction or an operator deleted before
   it was read.
 - A new consumer group or a new broadcasting consumer need not get the messages before the offset at which it starts. A seek or `trmq group

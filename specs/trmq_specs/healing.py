@@ -17,11 +17,9 @@ descriptor, or has a slow disk.
 - A message may be delivered twice. If a broker is not sure that a consumer's offset belongs to its current log, it moves the consumer back
   to an earlier offset.
 - A consumer may never get a message that the master's retention has deleted.
-- If a consumer sends no trail, and connects again more than fileReservedTime after the broker group has lost records, the broker may fail
-  to move that consumer back to an earlier offset. The consumer then skips the new messages that have the offsets of the lost messages. (A
-  *trail* is a sample of the messages that a consumer has read. trmq's consumer sends a trail to the broker, and Apache's clients do not.)
 - A master that cannot know that records were lost may fail to move a broadcasting consumer back to an earlier offset, if that consumer
-  sends no trail (a sample of the messages that it has read). An example is a master that has no slave, and whose disk was erased.
+  sends no trail (a sample of the messages that it has read). An example is a master that has no slave, and whose disk was erased
+  together with its name servers' disks.
 """
 
 from __future__ import annotations
@@ -182,9 +180,7 @@ def a_move_skips_nothing(history: History) -> Witnesses:
 @clause(
     "P-HEAL-2",
     "A consumer group eventually gets each acknowledged message that a broker still has. This is also true if a power cut has destroyed "
-    "other messages, and the broker has given their offsets to new messages. Exception: after a broker has lost messages, for example in "
-    "a power cut, it gives their offsets to new messages. A consumer of Apache's clients may skip these new messages if it was stopped or "
-    "disconnected, and connects again more than fileReservedTime (the retention time) after the loss.",
+    "other messages, and the broker has given their offsets to new messages.",
     source="ref:articles#consuming",
     upstream="a consumer that has read the lost messages skips the new messages that get the same offsets",
     kind="eventually",

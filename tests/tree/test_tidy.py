@@ -127,6 +127,7 @@ SHELL_MODULES = {
     "log/mending/giving_up.py",
     "log/mending/lost_files.py",
     "log/mending/note.py",
+    "log/mending/older_segments.py",
     "log/mending/patch.py",
     "log/mending/index_scrubber.py",
     "log/mending/scrubber.py",

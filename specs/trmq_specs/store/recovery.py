@@ -224,13 +224,14 @@ def power_cut_leaves_a_prefix(history: History) -> Witnesses:
     "P-REC-4",
     "The broker never delivers a record that is damaged on disk, and it keeps all records before the damaged one. If the damaged record "
     "was proven durable (the broker had flushed it and had noted that fact), the message store opens only after the damage is repaired "
-    "from another broker or a backup, or an operator has given the record up with `trmq store give-up`. If the damaged record was not "
-    "proven durable, the message store opens, and its commit log ends directly before that record. Exception: the message store opens in "
+    "from another broker or a backup, or an operator has given the record up with `trmq store give-up`. The same may hold for a record "
+    "that was not proven durable, if intact records follow it and the damage is not what a crash leaves. Otherwise the message store "
+    "opens, and its commit log ends directly before that record. Exception: the message store opens in "
     "spite of a damaged record that the broker does not read at startup. After a crash, the broker usually reads only the end of its "
     "commit log (P-REC-14), and after a clean shutdown usually nothing of it. The broker finds such damage when it later reads the "
     "record, and never delivers the damaged record. Exception: if a broker finds a damaged record at startup, and the master of its "
-    "broker group lacks that record or has already deleted it, the broker removes that part of its own commit log, and then opens its "
-    "message store.",
+    "broker group has already deleted that record, or lacks it while no acknowledged message follows that only this broker has, the "
+    "broker removes that part of its own commit log, and then opens its message store.",
     source="org.apache.rocketmq.store.CommitLog#checkMessageAndReturnSize",
     mutants=("no_crc", "no_private_checksum", "cuts_proven"),
     upstream="broken for a record's header and properties, because only the body has a CRC; Apache's broker also starts in spite of the "
@@ -250,7 +251,7 @@ def nothing_altered(history: History) -> Witnesses:
         elif isinstance(event, RecordDelivered):
             yield event, event.intact and event.id in sent
         elif isinstance(event, StartRefused) and damaged is not None:
-            yield event, damaged.proven
+            yield event, damaged.proven or damaged.id != order[-1]
             damaged = None
         elif isinstance(event, StoreSnapshot):
             for r in event.records:

@@ -27,6 +27,7 @@ from trmq.cluster_ops.survey.elections import ask_controllers
 from trmq.cluster_ops.survey.groups import group_rows
 from trmq.cluster_ops.survey.replication import describe
 from trmq.cluster_ops.survey.reports import BrokerReport, ask_all
+from trmq.cluster_ops.survey.starting import starting_brokers
 from trmq.cluster_ops.survey.topics import topic_rows
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.runtime.signals import Broadcast
@@ -193,9 +194,10 @@ class Watcher:
             self.requires_login = await self._any_requires_login(reports)
         controllers = await ask_controllers(self.mq, [report.config for report in reports])
         unreached = await unreached_masters(servers, self._wall_ms()) if listed else {}
+        starting = await starting_brokers(self.mq, reports)
         now = self._wall_ms()
         self.name_servers = name_servers
-        groups = describe(reports, now, controllers, unreached, generations_of(known))
+        groups = describe(reports, now, controllers, unreached, generations_of(known), starting)
         for group in groups:
             main = {member["address"] for member in group["members"] if "standby" not in member}
             if missing := [info.address for info in unlisted if info.address in main]:

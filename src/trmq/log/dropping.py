@@ -39,15 +39,26 @@ async def finish_drop(disk: Disk, log_folder: str) -> None:
         return
     # The mark must be durable before the first removal.
     await sync_name(disk, PATH)
+    await _remove_files(disk, log_folder, [log_folder, CHECKSUM_FOLDER], (OWN_PATH, APACHE_PATH, ABORT_PATH))
+    await remove_file(disk, PATH)
+
+
+async def drop_indexes(disk: Disk) -> None:
+    """Durably remove the queues and the key index of a closed store. Raises `DiskFailed`."""
+    await _remove_files(disk, None, [], ())
+
+
+async def _remove_files(disk: Disk, log_folder: str | None, further_folders: list[str], further_files: tuple[str, ...]) -> None:
+    """Durably remove the indexes, these further files, and the files in these further folders."""
     tops = [QUEUE_FOLDER, BATCH_FOLDER]
     queues = list(_queue_folders(disk))
-    folders = [log_folder, CHECKSUM_FOLDER, CHECK_FOLDER, INDEX_FOLDER, *queues]
+    folders = [*further_folders, CHECK_FOLDER, INDEX_FOLDER, *queues]
     for folder in folders:
         for name in disk.names(folder):
             # In the log's folder, only the segments are removed. Their names are numbers.
             if (name.isdecimal() or folder != log_folder) and not disk.is_folder(f"{folder}/{name}"):
                 await _remove(disk, f"{folder}/{name}")
-    for path in (OWN_PATH, ENDS_PATH, LEDGER_PATH, APACHE_PATH, ABORT_PATH):
+    for path in (*further_files, ENDS_PATH, LEDGER_PATH):
         disk.remove(path)
     await disk.sync_all((), [folder for folder in (*folders, "trmq", "") if not folder or disk.is_folder(folder)])
     topics = list(dict.fromkeys(queue.rpartition("/")[0] for queue in queues))
@@ -55,7 +66,6 @@ async def finish_drop(disk: Disk, log_folder: str) -> None:
         with suppress(OSError):  # it holds files of another program
             await _remove(disk, folder)
     await disk.sync_all((), [folder for folder in (*topics, *tops) if disk.is_folder(folder)])
-    await remove_file(disk, PATH)
 
 
 def _queue_folders(disk: Disk) -> Iterator[str]:

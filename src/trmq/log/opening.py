@@ -16,6 +16,7 @@ from trmq.log.dropping import begin_drop, finish_drop
 from trmq.log.durability.checkpoint import ABORT_PATH, LOCK_PATH, SPARE_PATH, Marks, disown_if_foreign
 from trmq.log.durability.durability import Durability
 from trmq.log.mending.lost_files import accept_lost_start, restore_lost_files
+from trmq.log.mending.older_segments import OlderSegments
 from trmq.log.recovery.recovery import DamagedLog, Recovered, Recovery
 from trmq.log.service import TRIO_SCHEDULING, StoreService
 from trmq.runtime.progress_log import ProgressLog
@@ -57,6 +58,7 @@ async def open_store(
         if drop_log:
             begin_drop(disk)
         await finish_drop(disk, config.commit_log_path)
+        await OlderSegments(disk, config.commit_log_path, config.segment_size).adopt()
         if repair is None:
             accept_lost_start(disk, config)
         has_lost_files = repair is not None and await restore_lost_files(disk, config)

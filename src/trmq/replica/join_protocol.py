@@ -239,10 +239,10 @@ def answer_join(
 
 
 def _may_copy(sessions: MasterSessions, join: Join) -> bool:
-    """Whether this slave may drop its log to copy the older records too, because another slave has all its records.
+    """Whether this slave may leave to get the older records into its log, because another slave has all its records.
 
-    It also keeps `sessions.begins` up to date. A slave that may drop its log is left out there until it joins again. Otherwise two
-    slaves could each drop their log because the other has it.
+    It also keeps `sessions.begins` up to date. A slave that may leave is left out there until it joins again. Otherwise two
+    slaves could each leave because the other has the log. A slave of an earlier release drops its log when it leaves.
     """
     admitted = {slave.broker_id for slave in sessions.admitted()} - {join.broker_id}
     sessions.begins = {one: start for one, start in sessions.begins.items() if one in admitted}

@@ -15,6 +15,7 @@ from itertools import islice
 from posixpath import basename
 
 import trio
+from msgspec.structs import replace
 
 from trmq.common.file_seal import seal_holds, sealed
 from trmq.common.generations import GENERATION_MAX
@@ -137,7 +138,7 @@ class ConfigRequests:
             return
         entry = RosterEntry(cluster) if stored is None else RosterEntry.decode(stored)
         if self._registry.master_address(name) is not None:  # the group takes sends, so it is no longer known to be empty
-            entry = RosterEntry(cluster, self._registered_topics(name), entry.unfinished or None, entry.state_version)
+            entry = replace(entry, cluster=cluster, topics=self._registered_topics(name), unfinished=entry.unfinished or None)
         # Store the first text that fits: the whole entry, or else the entry without its topics.
         for text in entry.texts():
             with suppress(RemoteProtocolError):  # a full table must not keep a broker out of the routes

@@ -6,6 +6,7 @@ the gaps between the queue offsets of the sound records, and from the consumer o
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 
@@ -23,9 +24,10 @@ from trmq.log.base.deleted_topics import read_deleted_topics
 from trmq.log.base.dispatch import UNQUEUED
 from trmq.log.base.index_files import UNIT, UNIT_SIZE, UNUSABLE
 from trmq.log.commitlog.checked import PIECE_BYTES
+from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned, parse_record
-from trmq.log.commitlog.scan import Scan
+from trmq.log.commitlog.scan import Scan, end_after_damage
 from trmq.log.commitlog.segment import load_segments, segment_name
 from trmq.log.consumequeue.queue_ends import first_file, read_ends
 from trmq.log.consumequeue.queue_table import QueueIndexSet
@@ -81,7 +83,7 @@ class GiveUpPlan:
         segments, _ = load_segments(disk, config.commit_log_path, config.segment_size, self._marks.flushed, self._marks.write_limit)
         log = self._log = CommitLog(disk, config.commit_log_path, config.segment_size, segments)
         log.open.durable = 1 << 62
-        log.max_phy = self._marks.flushed
+        log.max_phy = proven_end(log, self._marks.flushed)
         self._indexes.load(clean=self._marks.clean)
         self._indexes.min_phy = log.min_phy
         async for record in self._durable_records(log):
@@ -174,3 +176,15 @@ class GiveUpPlan:
             text = load_json_text(self._disk, "config/consumerOffset.json") or b"{}"
             for name, offsets in decode_body(text, ConsumerOffsetWrapper).offset_table.items():
                 yield from (((name.partition("@")[0], queue_id), offset) for queue_id, offset in offsets.items())
+
+
+def proven_end(log: CommitLog, flushed: int) -> int:
+    """The log offset below which recovery takes each bad record for damage: the mark `flushed`, or beyond it if such a record follows."""
+    end = flushed
+    while True:
+        position = checks_until(log.disk, log.segment_at(end), end).position
+        scan = Scan(log, end, checksum_position=position, proven=flushed)
+        deque(scan, maxlen=0)
+        if (further := end_after_damage(log, scan)) is None:
+            return end
+        end = further

@@ -9,6 +9,11 @@ from trmq.wire.headers.base import Header, Int64
 
 DAMAGE_FIELD = "trmqDamage"
 """The key of the runtime info that has a `DamageState` as JSON."""
+WAITING_GROUP = "trmqWaitingGroup"
+"""A field in each refusal by a broker that waits at its start: its brokerName. The remark says what it waits for."""
+WAITING_ADDRESS = "trmqWaitingAddress"
+WAITING_VOTER = "trmqWaitingVoter"
+"""Further fields of such a refusal: the broker's own address, and its dLegerSelfId."""
 FINDINGS_MAX = 16
 TEXT_MAX = 2000
 PLACES_MAX = 100
@@ -30,6 +35,8 @@ class DamageState(Body):
     repaired: int = 0
     scrub_passes: int = 0
     scrubbed_bytes: int = 0
+    members: list[str] = field(default_factory=list)
+    """The addresses of the other members. One that waits at its start is at no name server."""
 
 
 class GiveUp(Header):

@@ -40,6 +40,10 @@ class RosterEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """True: a master has last seen messages that an application still has to get. False: it had none at its clean stop. None: unknown."""
     state_version: int = 0
     """The state version of a manual group's last master. Each promotion raises it."""
+    copies: int = 0
+    """How many brokers of a manual group have had messages at once. 0 if it has had none, or if that is unknown."""
+    log: str = ""
+    """With `copies`: the store id of the master that has counted them."""
     digests: dict[str, int] | None = None
     """In the place of `topics`, for a reader who may not learn their names: the same table, by each name's `_digest`."""
 

@@ -247,7 +247,7 @@ def damaged(lab: StoreRig, at: int, how: str, bit: int) -> StoreRig:
 
 
 def damage(seed: str, patient: bool, ways: tuple[str, ...], step: int = 1) -> Iterator[History]:
-    """Damage every `step`-th byte of the last two, unproven records. The damaged record is dropped; earlier ones stay (P-REC-4)."""
+    """Damage every `step`-th byte of the last two, unproven records. The record is dropped, or the start is refused (P-REC-4)."""
     base = StoreRig(seed, sync_flush=False, patient=patient)
     base.live((("send", 2), ("send", 2)), end="leave")
     base.crash("kill")
@@ -258,8 +258,9 @@ def damage(seed: str, patient: bool, ways: tuple[str, ...], step: int = 1) -> It
                 continue  # nothing but zeros is destroyed: no damage
             lab = damaged(base.fork(), at, how, at % 8)
             lab.live((("send", 1), ("pull_new",)), end="leave")
-            lab.crash("kill")
-            lab.live()
+            if not isinstance(lab.events[-1], StartRefused):
+                lab.crash("kill")
+                lab.live()
             yield lab.history(f"{how} from byte {at}")
 
 
@@ -287,13 +288,14 @@ def damaged_proven(seed: str, patient: bool) -> Iterator[History]:
 
 @scenario
 def stale_tail(seed: str, patient: bool) -> Iterator[History]:
-    """Four records of one size; the second is damaged. A new one in its place must not make the old third and fourth reappear
+    """Four records of one size; the second is torn. A new one in its place must not make the old third and fourth reappear
     (ref:store#S6)."""
     lab = StoreRig(seed, sync_flush=False, patient=patient)
     lab.live([("exactly", "A", 0, 60)] * 4, end="leave")
     lab.crash("kill")
     puts = [e for e in lab.events if isinstance(e, PutAccepted)]
-    damaged(lab, puts[1].phy_offset + 100, "flip", 3)
+    lab.disk.rot(segments(lab.disk)[0], puts[1].end - 20, bytes(20))
+    lab.events.append(RecordCorrupted(puts[1].id, proven=False))
     lab.live([("exactly", "A", 0, 60)], end="leave")
     lab.crash("kill")
     lab.live(LOOK)

@@ -94,7 +94,7 @@ async def test_the_lag_is_partial_until_a_lost_broker_group_is_retired(autojump_
         await trio.sleep(SETTLED_S)
         assert "partial" in watcher.sampled["groups"].error
         assert (watcher.totals["lag"].points(), list(watcher.lags)) == (points, ["billing"])
-        await forget_group(watcher.mq, "b")
+        await forget_group(watcher.mq, "b", force=True)
         await trio.sleep(SETTLED_S)
         assert [group["broker"] for group in watcher.picture.groups] == ["a"]
         assert (watcher.sampled["groups"].error, watcher.lags) == ("", {})

@@ -112,12 +112,15 @@ async def test_a_pending_timer_keeps_its_group_from_being_retired(autojump_clock
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-async def test_an_empty_group_is_retired_with_a_warning_unless_it_stopped_cleanly(autojump_clock, capsys, is_killed):
+async def test_an_empty_group_is_retired_only_by_force_unless_it_stopped_cleanly(autojump_clock, is_killed):
     async with running() as lab, lab.connect() as mq:
         lab.crash() if is_killed else lab.brokers["a"].stop()
         await trio.sleep(10)
-        await forget_group(mq, "a")
-        assert ("it is unknown whether a still holds" in capsys.readouterr().err) == is_killed
+        if is_killed:
+            with pytest.raises(ConfigError, match="it is unknown whether"):
+                await forget_group(mq, "a")
+        await forget_group(mq, "a", force=is_killed)
+        assert await problems(mq) == {}
 
 
 async def test_a_group_whose_messages_are_consumed_is_retired(autojump_clock):

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import patch
 
 import trio
 
 from simulated.broker.harness import Client, numbers
 from simulated.client.lab import ClusterRig, running
+from trmq.broker.membership.roles import manual_roles
 from trmq.broker.service import Broker
 from trmq.remoting import RemotingClient
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -26,6 +28,11 @@ class Pair:
 
     async def master(self, **config: Any) -> Broker:
         return await self.lab.start_broker("a", **({"broker_role": "SYNC_MASTER"} | config))
+
+    async def unwary_master(self, host: str = "a", **config: Any) -> Broker:
+        """Start a master that serves though its store is empty: like Apache's, or like one that hears of the group's log too late."""
+        with patch.object(manual_roles, "begins_empty", return_value=False):
+            return await self.lab.start_broker(host, **({"broker_name": "a", "broker_role": "SYNC_MASTER"} | config))
 
     async def slave(self, number: int = 1, **config: Any) -> Broker:
         return await self.lab.start_broker(f"a{number}", **({"broker_name": "a", "broker_role": "SLAVE", "broker_id": number} | config))

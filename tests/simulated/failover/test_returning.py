@@ -168,7 +168,7 @@ async def test_a_master_that_came_back_empty_follows_the_promoted_slave(autojump
         client = await two.client()
         assert [(await put(client, body)).code for body in (b"one", b"two")] == [OK, OK]
         two.lab.world.host("broker-a").crash("disk")
-        emptied = await two.master()
+        emptied = await two.unwary_master()
         client = await two.client()
         assert (await put(client, b"meanwhile")).code == NO_SLAVE
         await client.heartbeat()
@@ -188,7 +188,7 @@ async def test_a_former_master_keeps_the_history_that_an_empty_master_lacks(auto
         old = two.lab.brokers["a"]
         await put(await two.client(), b"history")
         await old.change_role("SLAVE", 2)
-        await two.slave(broker_role="SYNC_MASTER", broker_id=0)
+        await two.unwary_master("a1")
         await trio.sleep(10)
         assert await bodies(two, "a") == [b"history"]
         assert "make this slave the master" in old.round.replication.report()["haProblem"]
@@ -201,7 +201,7 @@ async def test_a_slave_with_less_than_its_master_is_not_advised_to_take_over(aut
     async with pair() as two:
         assert (await put(await two.client())).code == OK
         two.lab.world.host("broker-a").crash("disk")
-        await two.master()
+        await two.unwary_master()
         await put(await two.client(), bytes(1000))
         await trio.sleep(30)
         problem = two.lab.brokers["a1"].round.replication.report()["haProblem"]

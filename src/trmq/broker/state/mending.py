@@ -14,6 +14,9 @@ class Mending(Protocol):
 
     scrubber: Scrubber
 
+    @property
+    def members(self) -> tuple[str, ...]: ...
+
     async def give_up(self, request: GiveUp) -> GiveUpReport: ...
 
 
@@ -27,4 +30,5 @@ def damage_state(report: DamageReport, mending: Mending | None) -> DamageState:
         repaired=report.repaired,
         scrub_passes=0 if mending is None else mending.scrubber.passes,
         scrubbed_bytes=0 if mending is None else mending.scrubber.bytes_read,
+        members=[] if mending is None else list(mending.members),
     )

@@ -31,6 +31,7 @@ from trmq.broker.features.retention.policy import BrokerRetention
 from trmq.broker.features.timers.service import TimerService
 from trmq.broker.features.transactions.service import Transactions
 from trmq.broker.services.changes.deletions import DeletionCopy
+from trmq.broker.services.cluster.log_origin import LogOrigin
 from trmq.broker.services.fitness.check import FitnessCheck
 from trmq.broker.services.write.appender import Appender
 from trmq.broker.services.write.put_hooks import PutHooks
@@ -80,6 +81,7 @@ class OpenStore:
     """The content of role.json. `note_role` replaces it."""
     lost_tail: LostTail
     """That of `broker`. `replica` reads it here, with the two files above."""
+    origin: WhileStoreRunsRounds[LogOrigin]
     replica: WhileStoreRunsRounds[ReplicaState]
     """Whether the log may lead, serve or be truncated."""
     failover: Final[WhileStoreRunsRounds[Failover] | None]
@@ -151,6 +153,7 @@ class OpenStore:
         self.system_queues = {one.topic: one.arrived for one in self.features if one.topic}
         self.not_sendable = NOT_SENDABLE_TOPICS.union(self.system_queues)
         self._make_retention(service.cleaner)
+        self.origin = LogOrigin(self.store, identity.store_id)
         self.replica = ReplicaState(self.store, self)
         self.failover = self._new_failover() if broker.config.elects else None
         self.store.on_arrival = self._arrived

@@ -18,8 +18,18 @@ if TYPE_CHECKING:
     from trmq.store_ops.backup.manifest import Manifest
 
 
-def run_copy(what: str, work: Callable[[Path, Path, Meter, Path], Manifest], source: Path, target: Path, commit_log: str) -> int:
-    """Run a backup or a restore with a progress line, and print its outcome. `what` names it in the messages. Returns the exit code."""
+def run_copy(
+    what: str,
+    work: Callable[[Path, Path, Meter, Path], Manifest],
+    source: Path,
+    target: Path,
+    commit_log: str,
+    advice_if_full: Callable[[], str] = str,
+) -> int:
+    """Run a backup or a restore with a progress line, and print its outcome. `what` names it in the messages. Returns the exit code.
+
+    `advice_if_full` gives a further remedy for a full target, which comes first.
+    """
     source, target = (Path(os.path.normpath(folder_of(path))) for path in (source, target))
     # SIGTERM and SIGHUP interrupt the work as Ctrl-C does. A signal that is ignored, as under nohup, stays ignored.
     stops = [one for one in signal.Signals if one.name in ("SIGTERM", "SIGHUP") and signal.getsignal(one) != signal.SIG_IGN]
@@ -35,7 +45,7 @@ def run_copy(what: str, work: Callable[[Path, Path, Meter, Path], Manifest], sou
         if isinstance(error, OSError) and error.errno not in FULL:
             return fail(f"the {what} failed at {error.filename or target} ({error.strerror}): correct that, and run the command again")
         size = f" of about {amount(meter.total)}" if meter.total else ""
-        return fail(f"{target} has no room for the {what}{size}: free some space, or give a directory on another disk")
+        return fail(f"{target} has no room for the {what}{size}: {advice_if_full()}free some space, or give a directory on another disk")
     finally:
         for one, handler in former.items():
             signal.signal(one, handler)

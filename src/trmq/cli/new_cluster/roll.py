@@ -138,7 +138,8 @@ def _finish_restore(cluster: ClusterFolder) -> None:
         lines += connected(cluster.top / OPERATOR / CONF, lambda mq, _: mend_restored_users(mq, cluster, restore.began_ms))
     if now_ms() - restore.began_ms > config.file_reserved_time * HOUR_MS:
         lines += [
-            f"Warning: the restored messages are older than fileReservedTime={config.file_reserved_time} hours, and may be deleted soon."
+            f"Warning: the restored messages are older than fileReservedTime={config.file_reserved_time} hours. "
+            "Those that no consumer group waits for may be deleted soon."
         ]
     lines += [f"Backups are not scheduled on a new machine. Run this on one machine: systemctl enable --now {TIMER}"]
     cluster.notes.restore = None
@@ -162,7 +163,9 @@ def _round(cluster: ClusterFolder, remote: Remote, options: RollOptions) -> list
     return connected(cluster.top / OPERATOR / CONF, lambda mq, report: Roll(mq, cluster, remote, report, options).run())
 
 
-def restore_cluster(backup: str, /, *, secret_from: Path | None = None, ssh: Ssh = SSH, folder: Folder = FOLDER) -> int:
+def restore_cluster(
+    backup: str, /, *, secret_from: Path | None = None, give_up: bool = False, ssh: Ssh = SSH, folder: Folder = FOLDER
+) -> int:
     """Start all machines from a backup. They must be stopped, and their data directories empty. All newer data is lost.
 
     Example: trmq cluster restore mq1:/var/backups/trmq/mq1-20270108-031500
@@ -173,12 +176,16 @@ def restore_cluster(backup: str, /, *, secret_from: Path | None = None, ssh: Ssh
         MACHINE:PATH of a directory that `trmq cluster backup` wrote.
     secret_from
         A machine's trmq.conf from the time of the backup, if the cluster directory lacks the brokers' secret of that time.
+    give_up
+        Restore a damaged backup without its damaged parts. Without this option, the command lists what would be lost.
     """
     from trmq.cluster_ops.upkeep.restore import restore_store  # imported late, because it needs much of the log's code
 
     secrets = () if secret_from is None else load_client(secret_from, {}).config.inner_users
     remote = Remote(ssh)
     with open_folder(folder) as cluster:
-        connected(cluster.top / OPERATOR / CONF, lambda _, report: restore_store(cluster, remote, report, backup, secrets))
+        connected(
+            cluster.top / OPERATOR / CONF, lambda _, report: restore_store(cluster, remote, report, backup, secrets, gives_up=give_up)
+        )
         _roll(cluster, remote, RollOptions())
     return 0

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 from trmq.cli.base.options import NameServer
 from trmq.cli.base.session import with_client
 from trmq.client import Client
@@ -24,7 +22,7 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
     broker
         The broker group (brokerName). All its brokers must be down.
     force
-        Continue even if the broker group still has unfinished messages, which are then discarded. Also continue if it has standbys,
+        Continue even if the broker group has or may have unfinished messages, which are then discarded. Also continue if it has standbys,
         or has had a forced switch. Its fenced brokers may keep running; they then serve their log, even if it is outdated.
     """
 
@@ -39,7 +37,7 @@ def retire_ha(broker: str, /, *, force: bool = False, namesrv: NameServer = None
 async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
     """Remove a broker group from the name servers' list.
 
-    Raises `ConfigError` if the group runs, or if its master has last reported unfinished messages and no drain has dealt with them.
+    Raises `ConfigError` if the group runs, or if no drain has emptied it and its master has not reported that nothing is unfinished.
     """
     listings, errors = await mq.admin.name_servers.listings()
     roster = Roster(listings)
@@ -61,8 +59,10 @@ async def forget_group(mq: Client, name: str, *, force: bool = False) -> None:
             f"{name} was not drained, and still has unread messages, dead letters, scheduled messages or open transactions: start it and "
             f"run `trmq cluster drain {name}`, or discard these messages with --force"
         )
+    if has_unfinished is None:
+        raise ConfigError(
+            f"{name} was not drained, and it is unknown whether it still has unfinished messages: start it and run `trmq cluster drain "
+            f"{name}`, or discard any such messages with --force"
+        )
     await mq.admin.name_servers.forget(known[name])
     await remove_mark(Internals(mq.admin), name)
-    if has_unfinished is None:
-        remedy = f"keep its data directories; to get these messages, start the broker group again and run `trmq cluster drain {name}`"
-        print(f"warning: it is unknown whether {name} still holds unfinished messages: {remedy}", file=sys.stderr)

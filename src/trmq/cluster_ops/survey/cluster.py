@@ -21,6 +21,7 @@ from .advice import protection_advice
 from .elections import ask_controllers
 from .replication import describe
 from .reports import BrokerReport, ask_all, members_of
+from .starting import starting_brokers
 
 
 async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
@@ -50,7 +51,8 @@ async def survey(mq: Client, broker: str | None) -> list[dict[str, Any]]:
         reports = await ask_all(mq, await members_of(mq, broker))  # `members_of` raises for an unknown name
     unreached = await unreached_masters(mq.admin.name_servers, Internals(mq.admin).wall_ms())
     controllers = await ask_controllers(mq, [report.config for report in reports])
-    groups = describe(reports, now_ms(), controllers, unreached, generations_of(known)) + down
+    starting = await starting_brokers(mq, reports)
+    groups = describe(reports, now_ms(), controllers, unreached, generations_of(known), starting) + down
     for group in groups:
         own_reports = [report for report in reports if report.info.broker_name == group["broker"]]
         if advice := protection_advice(own_reports, listings, controllers.get(group["broker"])):

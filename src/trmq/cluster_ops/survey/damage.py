@@ -18,7 +18,17 @@ def describe_damage(runtime: Mapping[str, str]) -> dict[str, Any]:
     except (KeyError, msgspec.DecodeError):
         return {}
     findings = [msgspec.structs.asdict(finding) for finding in state.findings]
-    return {"damage": msgspec.structs.asdict(state) | {"findings": findings}}
+    damage = msgspec.structs.asdict(state) | {"findings": findings}
+    del damage["members"]
+    return {"damage": damage}
+
+
+def known_members(runtime: Mapping[str, str]) -> list[str]:
+    """The addresses of the other members of its group, as a broker remembers them."""
+    try:
+        return msgspec.json.decode(runtime[DAMAGE_FIELD], type=DamageState).members
+    except (KeyError, msgspec.DecodeError):
+        return []
 
 
 def damage_problems(members: Sequence[Mapping[str, Any]]) -> list[str]:

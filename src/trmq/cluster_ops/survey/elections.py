@@ -5,7 +5,7 @@ Name servers forget a dead broker at once. So only the list of voters, or the co
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from trmq.client import Client
@@ -40,10 +40,13 @@ def describe_controller(name: str, report: ControllerReport) -> dict[str, Any]:
     return {"nodes": report.nodes, "error": report.error, "brokers": brokers}
 
 
-def controller_problems(name: str, controller: Mapping[str, Any], configs: Mapping[str, Config]) -> list[str]:
+def controller_problems(
+    name: str, controller: Mapping[str, Any], configs: Mapping[str, Config], waiting: Collection[str] = ()
+) -> list[str]:
     """The problems of a group in controller mode, one sentence each.
 
-    `controller` is from `describe_controller`. `configs` holds the configuration of the group's brokers, by address.
+    `controller` is from `describe_controller`. `configs` holds the configuration of the group's brokers, by address. `waiting` has
+    the addresses of those that wait at their start.
     """
     found = [f"the controller at {address} does not answer" for address, state in controller["nodes"].items() if state == "no answer"]
     if controller["error"]:
@@ -51,6 +54,8 @@ def controller_problems(name: str, controller: Mapping[str, Any], configs: Mappi
     has_set = any(broker["in_set"] for broker in controller["brokers"])
     for broker in controller["brokers"]:
         who = f"broker {broker['id']} at {broker['address']}"
+        if broker["address"] in waiting:
+            continue
         if not broker["alive"]:
             found.append(
                 f"{who} sends no heartbeats: start it, or run `trmq ha forget {name} {broker['id']}` if its data directory is lost"
@@ -72,11 +77,11 @@ def _too_few_copies(brokers: Sequence[Mapping[str, Any]], configs: Mapping[str, 
     return [f"SEND_OK needs {need} brokers in the SyncStateSet (inSyncReplicas), and it has {size}"]
 
 
-def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list[str]:
+def voter_problems(configs: Sequence[Config], blank: Sequence[str] = (), waiting: Collection[str] = ()) -> list[str]:
     """The problems of a group in Raft mode: different lists of voters, missing voters, and brokers that run but are no voters.
 
     `configs` has one entry for each registered broker of the group, except for standbys. The entry is empty for a broker that does not
-    answer. The `blank` voters have begun with an empty store already.
+    answer. The `blank` voters have begun with an empty store already. The `waiting` ones run, but wait at their start.
     """
     voting = [config for config in configs if config.get("enableDLegerCommitLog") == "true"]
     lists = [dict(peer_entries(config["dLegerPeers"])) for config in voting]
@@ -87,10 +92,10 @@ def voter_problems(configs: Sequence[Config], blank: Sequence[str] = ()) -> list
         ]
     voters = lists[0] if lists else {}
     present = {config["dLegerSelfId"] for config in voting}
-    missing = sorted(voters.keys() - present)
+    missing = sorted(voters.keys() - present - set(waiting))
     guests = sorted(present - voters.keys())
     # A majority of empty stores may lose acknowledged messages. So an empty store is not advised if it could lead to such a majority.
-    is_majority = 2 * len(voters.keys() & {*missing, *blank}) > len(voters)
+    is_majority = 2 * len(voters.keys() & {*missing, *blank, *waiting}) > len(voters)
     remedy = "start it" if is_majority else "start it, with an empty data directory if its data is lost"
     found = [f"the voter {member}-{voters[member]} is missing: {remedy}" for member in missing]
     return found + [f"{member} runs, but is not a voter: add it with `trmq ha voters`, or stop it" for member in guests]

@@ -24,6 +24,7 @@ from .fitness import fitness_problems
 from .reports import BrokerReport, is_read_only, refused_by_all
 from .settings import setup_warnings
 from .sites import GroupSites
+from .starting import StartingBroker
 from .verdict import spare_brokers
 
 SILENT_MS = 20_000
@@ -42,6 +43,7 @@ def describe(
     controllers: Mapping[str, ControllerReport] | None = None,
     unreached: Mapping[str, Unreached] | None = None,
     generations: Mapping[str, int] | None = None,
+    starting: Sequence[StartingBroker] = (),
 ) -> list[dict[str, Any]]:
     """Describe each broker group with its members, problems and warnings, as `-o json` prints it.
 
@@ -51,12 +53,13 @@ def describe(
     groups = []
     for (cluster, name), members in groupby(reports, lambda report: (report.info.cluster, report.info.broker_name)):
         mine = list(members)
-        sites = GroupSites(mine, (generations or {}).get(name, 0))
+        waiting = [one for one in starting if one.group == name]
+        sites = GroupSites(mine, (generations or {}).get(name, 0), {one.voter for one in waiting})
         end = next((max_offset(report) for report in sites.main if report.info.broker_id == 0), None)
         described = [describe_member(report, end, now) | sites.marks(report) for report in mine]
         problems = problems_of([describe_member(report, end, now) for report in sites.main]) + sites.problems()
         problems += _room_problems(sites.main) + fitness_problems(sites.main, (unreached or {}).get(name))
-        problems += damage_problems(described)
+        problems += damage_problems(described) + [one.problem for one in waiting]
         group: dict[str, Any] = {"cluster": cluster, "broker": name, "problems": problems, "members": described}
         reported = [report.runtime[key] for report in mine for key in WARNING_FIELDS if key in report.runtime]
         # The group works without its standbys, so their problems become warnings.
@@ -74,7 +77,8 @@ def describe(
             group["warnings"] = [*warnings, f"the SyncStateSet is not checked, because {controller.error}"]
         elif controller is not None:
             group["controller"] = describe_controller(name, controller)
-            problems += controller_problems(name, group["controller"], {report.info.address: report.config for report in mine})
+            configs = {report.info.address: report.config for report in mine}
+            problems += controller_problems(name, group["controller"], configs, {one.address for one in waiting})
         if ending := [report.runtime[CERTIFICATE_FIELD] for report in mine if CERTIFICATE_FIELD in report.runtime]:
             group["certificate_warnings"] = ending
         # Brokers that refuse the user tell nothing. Their voters would count as missing.

@@ -5,7 +5,7 @@ The group keeps its promises without its standbys. So their troubles are warning
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from trmq.config.fields import peer_entries
@@ -26,10 +26,12 @@ def member_id(report: BrokerReport) -> str:
 class GroupSites:
     """Sorts the brokers of one group into voters, standbys and fenced brokers, and finds the problems of the sites.
 
-    `reports` are those of one group, and `routed_generation` is the highest generation that a name server knows for it.
+    `reports` are those of one group, and `routed_generation` is the highest generation that a name server knows for it. `waiting` has the
+    ids of the members that wait at their start.
     """
 
-    def __init__(self, reports: Sequence[BrokerReport], routed_generation: int = 0) -> None:
+    def __init__(self, reports: Sequence[BrokerReport], routed_generation: int = 0, waiting: Collection[str] = ()) -> None:
+        self._waiting = waiting
         self._reports = reports
         self._name = reports[0].info.broker_name
         self._generation = max([routed_generation, *(report.site.generation for report in reports if report.site)])
@@ -141,7 +143,7 @@ class GroupSites:
             found = [f"the switch to {', '.join(goal)} is not finished: {cause}"]
         else:
             blank = [member for member, state in self._states.items() if state.blank]
-            found = voter_problems([report.config for report in self.main], blank)
+            found = voter_problems([report.config for report in self.main], blank, self._waiting)
         found += [
             f"{member_id(report)} at {report.info.address} is fenced (it gets no clients), because it has missed a forced switch "
             f"(generation {self._generation}): let it connect to the new voters, and it rejoins the group"
@@ -180,6 +182,11 @@ class GroupSites:
         voting = voters - missing - {state.member for state in states if state.blank}
         if not missing or 2 * len(voting) > len(voters) or any(state.master for state in states) or all(state.blank for state in states):
             return []
+        # A forced switch would leave out a voter that waits for a repair, and may have acknowledged messages that no other voter has.
+        if waiting := ", ".join(sorted(missing.intersection(self._waiting))):
+            stopped = ", ".join(sorted(missing.difference(self._waiting)))
+            start = f"start {stopped}, or " if stopped else ""
+            return [f"the voters have no majority: {start}end the wait of {waiting}, which may have the only copy of acknowledged messages"]
         what = "only standbys run" if missing == voters else "the voters have no majority"
         return [
             f"{what}: start {', '.join(sorted(missing))} with the old data directories; if these are lost, run "

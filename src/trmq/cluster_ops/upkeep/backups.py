@@ -19,7 +19,8 @@ from trmq.common.store_layout import LAST_BACKUP
 from trmq.credentials import Credentials
 from trmq.errors import ConfigError, StoreLocked
 from trmq.real_host import RealDisk
-from trmq.store_ops.backup.manifest import FILES, UNFINISHED
+from trmq.store_ops.backup.manifest import FILES, SPARE_MANIFEST, UNFINISHED
+from trmq.store_ops.backup.restoring import is_sound
 from trmq.store_ops.backup.store_view import StoreView
 from trmq.store_ops.store_folder import MANIFEST
 
@@ -95,12 +96,22 @@ class Backups:
 
     def keep_newest(self, count: int, new: Path) -> list[Path]:
         """Delete all but `count` backups, and return the deleted ones. `new` stays, also if the clock has been set back."""
-        older = [path for path in self._own() if path != new and (path / MANIFEST).exists()]
-        surplus = older[: max(0, len(older) - (count - 1))]
-        for path in surplus:
-            (path / UNFINISHED).touch()  # first, so that nobody takes the rest for a whole backup
-            _remove(path)
-        return surplus
+        older = [path for path in self.finished() if path != new]
+        return _remove_all(older[: max(0, len(older) - (count - 1))])
+
+    def make_room(self, count: int) -> list[Path]:
+        """Delete all but the newest `count` backups before a new one is made, and return the deleted ones.
+
+        The new one may fail, and the kept ones may be damaged. So the newest sound backup stays in any case.
+        """
+        finished = self.finished()
+        surplus = finished[: max(0, len(finished) - count)]
+        sound = next(filter(is_sound, reversed(finished)), None) if surplus else None
+        return _remove_all([path for path in surplus if path != sound])
+
+    def finished(self) -> list[Path]:
+        """The complete backups, the oldest first."""
+        return [path for path in self._own() if (path / MANIFEST).exists() and not (path / UNFINISHED).exists()]
 
     def _own(self) -> list[Path]:
         """The folders with a name from `new_path`, the oldest first. Those of another user, such as a copy for a restore, are left out."""
@@ -109,11 +120,20 @@ class Backups:
         return sorted(path for path in named if os.access(path, os.R_OK | os.W_OK | os.X_OK))
 
 
+def _remove_all(backups: list[Path]) -> list[Path]:
+    for path in backups:
+        # First, so that nobody takes the rest for a whole backup. A rename needs no room on a full disk.
+        (path / MANIFEST).rename(path / UNFINISHED)
+        _remove(path)
+    return backups
+
+
 def _remove(backup: Path) -> None:
     """Delete a backup that is marked as unfinished. The marker goes last, so the next run finishes an interrupted deletion."""
     if (backup / FILES).exists():
         shutil.rmtree(backup / FILES)
-    (backup / MANIFEST).unlink(missing_ok=True)
+    for name in (MANIFEST, SPARE_MANIFEST):
+        (backup / name).unlink(missing_ok=True)
     shutil.rmtree(backup)
 
 

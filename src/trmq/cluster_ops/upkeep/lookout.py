@@ -13,12 +13,15 @@ import trio
 from trmq.client import Client
 from trmq.client.admin import BrokerInfo
 from trmq.client.core.routes import MASTER
+from trmq.client.internals import Internals
 from trmq.cluster_ops.moving.session import Reporter
 from trmq.cluster_ops.processes.nodes import PORT_STEP, name_of
 from trmq.cluster_ops.survey.reports import ask_all
 from trmq.config import BrokerConfig
 from trmq.errors import ConfigError, TrmqError
 from trmq.host import address_text
+from trmq.wire.codes import RequestCode
+from trmq.wire.headers.replica import ReadLog
 from trmq.wire.signature import AWAITS_USERS
 
 from .group_view import GroupView, Mark
@@ -68,6 +71,12 @@ class Lookout:
             self._marks[name] = view.goal
             views.append(view)
         return views
+
+    async def let_check(self, number: int, host: str, offset: int) -> None:
+        """Let the broker of group `number` on this machine read its log at this offset. It then finds damage there, and repairs it."""
+        info = self._info(number, host)
+        header = ReadLog(info.cluster, info.broker_name, offset, 1)
+        await Internals(self._mq.admin).remoting.request(info.address, RequestCode.TRMQ_READ_LOG, header)
 
     def _info(self, number: int, host: str) -> BrokerInfo:
         config = self._config

@@ -27,7 +27,9 @@ class Place:
     has_vanished: bool = False
     """The segment's file was gone, and is there again without its content."""
     is_lasting: bool = False
-    """A repair has found no sound copy."""
+    """A repair has found no sound copy, or `lacks_room`."""
+    lacks_room: bool = False
+    """The last repair has ended for a lack of disk space or descriptors. A member may well have a copy."""
     content: str = ""
     """For the operator: the messages of a lasting place, if they are known."""
 

@@ -9,7 +9,9 @@ Source: `CommitLog#checkMessageAndReturnSize`; ref:store#1.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Generator, Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple, cast
 
 from trmq import kernel
@@ -31,6 +33,7 @@ _SEARCHED_BYTES = 16 << 20
 SECTOR = 512
 LOST_SECTOR = bytes(SECTOR - 1)
 """The zeros that a lost sector leaves in properties. One byte is left out, because it may be the last byte of their length."""
+LOOKS_TORN = "topic or properties hold zeros where a sector ends, and there is no checksum to confirm them"
 
 
 class ScannedRun(NamedTuple):
@@ -165,7 +168,7 @@ class Scan:
             if not isinstance(found, str) and taken < len(checks) and checks[taken] != found.head_check:
                 found = "header, topic or properties do not match their checksum"
             elif not isinstance(found, str) and taken >= len(checks) and self._looks_torn(found, segment.base):
-                found = "topic or properties hold zeros where a sector ends, and there is no checksum to confirm them"
+                found = LOOKS_TORN
             if isinstance(found, str):
                 self.reason = found
                 return None
@@ -246,3 +249,30 @@ def _good_within(segment: Segment, end: int, durable_ms: int) -> int | None:
                 return phy
             at = raw.find(magic, at + 1)
     return None
+
+
+def end_after_damage(log: CommitLog, ended: Scan) -> int | None:
+    """The end of the good records after the bad one that has ended a scan, if no crash can have left that one. Else None.
+
+    A write that has not reached the disk leaves zeros in a sector, or up to the end of its record. Other changes are damage, and the
+    records may have been acknowledged.
+    """
+    at = ended.end
+    segment = log.segment_at(at)
+    if segment is None or ended.reason in (None, LOOKS_TORN):
+        return None
+    position = at - segment.base
+    size = int.from_bytes(segment.file.read_at(position, 4), "big")
+    if size == 0 or (following := good_after(log, at, 1 << 63)) is None:
+        return None
+    bad = bytes(segment.file.read_at(position, min(size, following - at, segment.end - at, _SEARCHED_BYTES)))
+    borders = [0, *range(SECTOR - position % SECTOR, len(bad), SECTOR), len(bad)]
+    if bad.endswith(b"\0") or not all(any(bad[low:high]) for low, high in pairwise(borders)):
+        return None
+    return _end_of_good(log, following)
+
+
+def _end_of_good(log: CommitLog, start: int) -> int:
+    scan = Scan(log, start)
+    deque(scan.in_runs(()), maxlen=0)
+    return scan.end

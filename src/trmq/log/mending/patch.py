@@ -12,11 +12,13 @@ from typing import TypeVar
 
 import trio
 
+from trmq.errors import DiskFull
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Place
 from trmq.log.base.placeholder import leading_placeholders_size
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
+from trmq.log.commitlog.segment import PAGE
 from trmq.log.commitlog.walk import walk_records
 
 T = TypeVar("T")
@@ -103,19 +105,23 @@ class Patch:
         copy = copy[: self.place.end - phy]
         return await self._read(partial(self._log.checked.sound_end, copy, phy, strictly=not is_same_log))
 
-    async def write(self, copy: bytes, *, is_same_log: bool) -> bool:
+    async def write(self, copy: bytes, *, is_same_log: bool, no_room: str | None = None) -> bool:
         """Write the first records of another member's `copy`, which begins at the place's start. Returns whether any was written.
 
         Only records that agree with this log's checksums are written. One without a checksum needs other proof that it `is_same_log`.
-        Raises `DiskFull` and `DiskFailed`.
+        `no_room` says why no further disk space may be taken. Raises `DiskFull` and `DiskFailed`.
         """
         place = self.place
         end = await self.proven_end(copy, place.start, is_same_log=is_same_log)
         if end == place.start:
             return False
+        # Only a hole takes space, and it reads as zeros.
+        size = end - place.start
+        if no_room and bytes(min(PAGE, size)) in await self._read(partial(self._log.checked.raw, place.start, size)):
+            raise DiskFull(no_room)
         await self._log.disk.ready()
         self.check_current()
-        await overwrite(self._log, place.start, copy[: end - place.start])
+        await overwrite(self._log, place.start, copy[:size])
         self.check_current()
         place.start = end
         place.has_vanished = False

@@ -6,8 +6,9 @@ these steps can be repeated after a crash (P-REC-6):
 1. Choose the checkpoint. Ours is used if it is valid and Apache did not run since (`Checkpoints.foreign`). Else Apache's rules apply.
 2. Find the log's end. After a clean stop it is at the mark, and recovery is done unless a queue's folder is missing (`queue_ends`). Else
    scan from the start point to the first bad record.
-3. Check that end. A bad record below the proven mark raises `CorruptRecord`, and nothing is changed (ref:store#S21). With Apache's
-   checkpoint, a bad record is corruption if good records follow that are older than the checkpoint's time.
+3. Check that end. A bad record below the proven mark raises `CorruptRecord`, and nothing is changed (ref:store#S21). So does one above
+   the mark that is no torn write, if good records follow. With Apache's checkpoint, a bad record is corruption if good records follow
+   that are older than the checkpoint's time.
 4. Rebuild queue units and index entries of the scanned records. A queue that contradicts the log is rebuilt from the log's start.
 5. Make the end final: zero the bytes after it, remove later segments (ref:store#S6), and write the unproven bytes again (ref:store#S15:
    after a failed sync the page cache shows bytes that the disk never got).
@@ -45,7 +46,7 @@ from trmq.log.base.results import FRONT_SIZE, record_front
 from trmq.log.commitlog.checksums import checks_until
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.commitlog.parse import Scanned, parse_record
-from trmq.log.commitlog.scan import Scan, ScannedRun, good_after
+from trmq.log.commitlog.scan import Scan, ScannedRun, end_after_damage, good_after
 from trmq.log.commitlog.segment import load_segments
 from trmq.log.consumequeue.batch_queues import batch_queue_ends
 from trmq.log.consumequeue.log_units import LogUnits
@@ -139,7 +140,7 @@ class Recovery(Slices):
             # After a crash, the next start must meet the damage again, because queue files may still have units beyond it.
             self.void = replace(marks, clean=False, queues=0, index=min(marks.index, ends_at))
             queues = min(marks.queues, ends_at)
-            self.marks = replace(self.void, flushed=ends_at, queues=queues)
+            self.marks = replace(self.void, flushed=min(marks.flushed, ends_at), queues=queues)
         self.dirty_stop = disk.exists(ABORT_PATH)
         self.ends = read_ends(disk)
         self.deleted = read_deleted_topics(disk)
@@ -536,6 +537,8 @@ class Recovery(Slices):
         if not self.foreign and end < self.marks.flushed:
             text = f"{where}; everything below log offset {self.marks.flushed} had been flushed to the disk, {remedy}"
             raise DamagedLog(text, end, self.marks.flushed)
+        if not self.foreign and end != self.ends_at and (good_end := end_after_damage(log, scan)) is not None:
+            raise DamagedLog(f"{where}; intact records follow up to log offset {good_end}, {remedy}", end, good_end)
         if self.foreign and end != self.ends_at and (found := good_after(log, end, self.checkpoints.apache.log_ms)) is not None:
             later = log.segment_at(found)
             assert later is not None

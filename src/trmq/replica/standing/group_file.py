@@ -73,6 +73,9 @@ class GroupFile:
             self.known = self._saved = Known() if content is None else msgspec.json.decode(content, type=Known)
         except (ValueError, Unreadable) as error:
             raise StoreMismatch(f"{PATH} in the data directory cannot be read ({error}): {forget(PATH)} to start without it") from None
+        # The log has got its older segments. Otherwise it would seem to lack them again when retention has deleted them.
+        if store.max_phy and self.lacks_from is None:
+            self.known = replace(self.known, lacks_from=None)
 
     @property
     def is_empty(self) -> bool:
@@ -163,6 +166,8 @@ class GroupFile:
         lacks = list[str]()
         if (behind := self.known.master_end - store.max_phy) > 0:
             lacks.append(f"at least the last {behind} bytes of its master's log")
+        if (start := self.lacks_from) is not None:
+            lacks.append(f"the older records from offset {start} to {store.min_phy}")
         if self.known.lacks_tables:
             lacks.append("a new copy of its master's metadata")
         if self._handed_over and not lacks:

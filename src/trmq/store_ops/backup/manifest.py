@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path, PurePath
 
 import msgspec
@@ -15,6 +17,8 @@ from .parts import TOPS
 FILES = "files"
 UNFINISHED = "unfinished-backup"
 """The marker file that lies in a backup's folder while the backup is being written."""
+SPARE_MANIFEST = f"{MANIFEST}.bak"
+"""A second copy. Without it, one flipped bit would cost the whole backup."""
 FORMAT = 1
 
 
@@ -69,13 +73,22 @@ def read_manifest(backup: Path) -> Manifest:
     """
     if (backup / UNFINISHED).exists():
         raise CorruptRecord(f"the backup {backup} is not finished: use another backup, or run `trmq store backup` again")
-    if not (backup / MANIFEST).is_file():
+    texts = [(backup / name).read_bytes() for name in (MANIFEST, SPARE_MANIFEST) if (backup / name).is_file()]
+    if not texts:
         if (backup / FILES).is_dir():
             raise damaged(backup, f"{MANIFEST} is missing")
         raise ConfigError(
             f"{backup} has no {MANIFEST}: give a directory that `trmq store backup` has written, and then the new data directory"
         )
-    return decode_manifest((backup / MANIFEST).read_bytes(), backup)
+    return first_sound_manifest(texts, backup)
+
+
+def first_sound_manifest(texts: Sequence[bytes], backup: Path) -> Manifest:
+    """Decode the first sound one of a manifest's copies. Raises the error of `decode_manifest` for the last if there is none."""
+    for text in texts[:-1]:
+        with suppress(ConfigError, CorruptRecord):
+            return decode_manifest(text, backup)
+    return decode_manifest(texts[-1], backup)
 
 
 def decode_manifest(text: bytes, backup: Path) -> Manifest:

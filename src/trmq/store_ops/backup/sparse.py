@@ -78,6 +78,16 @@ def write_sparse(path: Path, pieces: Iterable[Piece], size: int, count: Callable
     return Content(size, end, used, digest.hexdigest())
 
 
+def checksum_of(path: Path, length: int) -> str:
+    """The checksum that `write_sparse` gives to a file with these first `length` bytes."""
+    digest = hashlib.sha256()
+    with path.open("rb") as file:
+        while length > 0 and (data := file.read(min(length, PIECE_BYTES))):
+            digest.update(data)
+            length -= len(data)
+    return digest.hexdigest()
+
+
 def must_be_apart(root: Path, files: Iterable[str]) -> None:
     """Raise `ConfigError` if two folders of these written files have become one.
 

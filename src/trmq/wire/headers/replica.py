@@ -28,7 +28,7 @@ class Join(Header):
     log_id: str | None = None
     """The store in which the slave's log began. A slave that may have records of its own sends none."""
     wants_copy: bool | None = None
-    """The slave lacks older records of the group, and would drop its log to copy all of them."""
+    """The slave lacks older records of the group, and would leave for a while to get them into its log."""
     is_whole: bool | None = None
     """This was the master of a manual pair, and its log has lost nothing since."""
 
@@ -56,7 +56,7 @@ class JoinResponse(Header):
     lacks_from: Int64 | None = None
     """The start of the group's log, if the master's begins later."""
     may_copy: bool | None = None
-    """The answer to `wants_copy`. Another slave has all records of this one, so it may drop its log to copy the older records too."""
+    """The answer to `wants_copy`. Another slave has all records of this one, so the group can do without it."""
     whole_below: Int64 | None = None
     """From earlier releases: `parted_at` without the promotions that have lost nothing, if that is higher."""
     divergences: str | None = None

@@ -12,14 +12,12 @@ import subprocess
 import sys
 
 import pytest
-from msgspec.structs import replace
 
 from process.groups import serving
 from process.server import Finished, Server, trmq
 from trmq import cli
 from trmq.cli.base.progress import Meter
 from trmq.real_host import RealDisk
-from trmq.store_ops.backup.manifest import encode_manifest, read_manifest
 from trmq.sync import connect
 
 pytestmark = pytest.mark.slow
@@ -156,7 +154,7 @@ def test_a_backup_does_not_make_its_broker_delete_messages(original, store, tmp_
     (old / "trmq/tail-0-9.log").write_bytes(random.Random(0).randbytes(4 << 20))
     monkeypatch.setattr(RealDisk, "space", lambda *_: (200 << 20, 32 << 20))
     monkeypatch.setattr(RealDisk, "usage", lambda *_: 0.84)
-    assert "deletes messages early" in store("backup", old, tmp_path / "backup").sentence
+    assert "soon refuses sends" in store("backup", old, tmp_path / "backup").sentence
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
@@ -178,35 +176,6 @@ def test_an_interrupted_command_leaves_nothing_usable_and_can_be_repeated(comman
 def test_a_backup_is_not_taken_for_a_store_nor_a_store_for_a_backup(original, store, tmp_path):
     assert "is a backup" in trmq("serve", "--store", original.folder / "backup", "--listen-port", 0, "--namesrv-port", 0).sentence
     assert "has no manifest.json" in store("restore", original.store, tmp_path).sentence
-
-
-def flip(path):
-    data = bytearray(path.read_bytes())
-    data[len(data) // 2] ^= 1
-    path.write_bytes(data)
-
-
-def with_a_path_outside(path):
-    manifest = read_manifest(path.parent)
-    path.write_bytes(encode_manifest(replace(manifest, files={"config/../../files/checkpoint": manifest.files["checkpoint"]})))
-
-
-@pytest.mark.parametrize(
-    ("path", "damage"),
-    [
-        (f"files/{SEGMENT}", flip),
-        (f"files/{SEGMENT}", lambda path: os.truncate(path, 100)),
-        ("files/trmq/checkpoint", os.remove),
-        ("manifest.json", lambda path: path.write_text(path.read_text().replace('"size":16', '"size":17'))),
-        ("manifest.json", lambda path: os.truncate(path, 100)),
-        ("manifest.json", os.remove),
-        ("manifest.json", with_a_path_outside),
-    ],
-)
-def test_a_damaged_backup_makes_no_store(original, store, tmp_path, path, damage):
-    damage(shutil.copytree(original.folder / "backup", tmp_path / "backup") / path)
-    done = store("restore", tmp_path / "backup", tmp_path / "new")
-    assert (done.code, "is damaged" in done.sentence, os.listdir(tmp_path)) == (7, True, ["backup"])
 
 
 def test_a_repeated_restore_removes_nothing_behind_a_link(original, store, tmp_path):

@@ -146,7 +146,7 @@ async def test_a_wiped_master_learns_from_its_slave_that_offsets_are_of_another_
     async with pair() as two:
         await consumed(two, 5, 0)
         two.lab.world.host("broker-a").crash("disk")
-        await two.master()
+        await two.unwary_master()
         client = await two.client()
         for _ in range(stored):
             await put(client)
@@ -255,7 +255,7 @@ async def test_a_consumer_that_a_wiped_master_has_believed_goes_back_when_the_sl
         await consumed(two, 5, 0)
         two.lab.world.net.cut("broker-a", "broker-a1")
         two.lab.world.host("broker-a").crash("disk")
-        await two.master(broker_role="ASYNC_MASTER")
+        await two.unwary_master(broker_role="ASYNC_MASTER")
         client = await two.client()
         for _ in range(8):
             await put(client)

@@ -31,7 +31,7 @@ async def test_a_slave_that_is_no_copy_says_so_once(autojump_clock: MockClock, c
     async with pair() as two:
         assert (await put(await two.client(), b"x" * 10_000)).code == OK
         two.lab.crash("a")
-        await two.lab.start_broker("empty", broker_name="a")
+        await two.unwary_master("empty", broker_role="ASYNC_MASTER")
         client = await two.client("empty")
         for _ in range(10):
             await put(client)

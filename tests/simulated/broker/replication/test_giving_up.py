@@ -14,12 +14,14 @@ from simulated.broker.replication.damaging import SENT, SIZE, SMALL, disk_of, fi
 from simulated.broker.secured import DENIED, SECURED, signing
 from simulated.failover.group import group, until
 from trmq.broker.base.queue_unit import unit_at
+from trmq.broker.service import Broker
 from trmq.broker.tables.log.change_reader import PATH as POSITION_PATH
 from trmq.broker.tables.log.changes import log_topic
 from trmq.cluster_ops.survey.cluster import survey
 from trmq.cluster_ops.survey.verdict import verdict
 from trmq.common.file_seal import sealed
 from trmq.common.record import HEAD_V4, decode_records
+from trmq.errors import CorruptRecord
 from trmq.log.check.check import check_store
 from trmq.runtime.durable_file import replace_file
 from trmq.store_ops.give_up import GiveUpPlan
@@ -414,3 +416,20 @@ async def test_two_voters_that_wait_at_their_start_mend_each_other_without_the_t
                 for name in slaves:
                     nursery.start_soon(voters.start, name)
         assert await consume(await voters.client(await voters.master(within=60))) == sent_without()
+
+
+async def test_a_flipped_bit_above_the_durable_mark_is_no_torn_write(autojump_clock):
+    config = SMALL | {"broker_role": "ASYNC_MASTER", "flush_interval_commit_log": 60_000}
+    async with pair(slaves=0, **config) as two:
+        client = await two.client()
+        for body in SENT[:10]:
+            assert (await put(client, body)).code == OK
+        broker_config = two.lab.brokers["a"].config
+        two.lab.crash("a")
+        disk = disk_of(two, "a")
+        flip(disk, path(0), SENT[5])
+        with pytest.raises(CorruptRecord, match="intact records follow"):
+            await Broker(two.lab.world.host("broker-a"), broker_config).run()
+        assert await give_up_stopped(disk) == [5]
+        await two.master(**config)
+        assert await consume(await two.client()) == {offset: SENT[offset] for offset in range(10) if offset != 5}

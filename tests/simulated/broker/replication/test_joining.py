@@ -147,6 +147,7 @@ async def test_a_new_slave_that_reached_only_the_ha_port_joins_when_its_master_a
     """The master starts between the two attempts. Without the tables a slave serves no client, and knows no group after a promotion."""
     async with pair(slaves=0, namesrv_addr="") as two:
         master, client = two.lab.brokers["a"], await two.client()
+        await trio.sleep(2)  # a new master holds its first sends
         usual = dict(master.round.handlers)
         master.round.handlers = dict.fromkeys(usual, lambda *_: None)
         slave = await two.slave(namesrv_addr="", ha_master_address=f"{two.lab.world.host('broker-a').ip}:{master.address[1] + 1}")

@@ -7,9 +7,10 @@ import trio
 from msgspec.structs import replace
 
 from simulated.broker.harness import bodies, running
-from simulated.broker.pair import OK, members, pair
+from simulated.broker.pair import OK, members, pair, put
 from simulated.broker.replication.damaging import SENT, SIZE, SMALL, disk_of, fill, flip, log_of, path
-from trmq.broker.membership.mending.at_start import member_client
+from trmq.broker.membership.joining.member_client import member_client
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import ConnectionLost
 from trmq.log.commitlog.segment import segment_name
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -174,3 +175,53 @@ async def test_the_client_for_the_members_fails_its_requests_after_its_block(aut
             pass
         with pytest.raises(ConnectionLost):
             await client.request("10.0.0.1:9876", 106)
+
+
+async def test_a_starting_slave_keeps_the_records_after_its_damage_if_its_master_has_lost_them(autojump_clock):
+    async with pair(slave=SMALL, **SMALL) as two, trio.open_nursery() as nursery:
+        await put(await two.client())
+        await trio.sleep(10)
+        shorter = disk_of(two, "a").clone().crash("kill")
+        await fill(two)
+        two.lab.crash("a1")
+        two.lab.crash("a")
+        two.lab.world.host("broker-a").disk = shorter
+        await two.master(**SMALL)
+        disk = disk_of(two, "a1")
+        flip(disk, path(0), SENT[5])
+        for name in disk.names("index"):  # so that recovery reads the whole log
+            disk.remove(f"index/{name}")
+        damaged = log_of(disk)
+        nursery.start_soon(lambda: two.slave(**SMALL))
+        await trio.sleep(30)
+        assert log_of(disk_of(two, "a1")) == damaged
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_a_repair_leaves_room_on_the_disk_and_says_that_it_waits_for_more(autojump_clock, is_running):
+    config = SMALL | {"mapped_file_size_commit_log": 1 << 20, "max_message_size": 200_000}
+    async with pair(slave=config, **config) as two, two.lab.connect("operator") as mq, trio.open_nursery() as nursery:
+        client = await two.client()
+        for number in range(40):
+            assert (await put(client, b"%02d" % number * 50_000)).code == OK
+        await trio.sleep(40)
+        if not is_running:
+            two.lab.crash("a1")
+        disk = disk_of(two, "a1")
+        for number in range(2):
+            disk.remove(f"commitlog/{segment_name(number << 20)}")
+        if not is_running:
+            for name in disk.names("index"):  # so that recovery reads the whole log
+                disk.remove(f"index/{name}")
+            nursery.start_soon(lambda: two.slave(**config))
+        disk.capacity = disk.used + 1_100_000
+        await trio.sleep(60)
+        said = " ".join((await survey(mq, "a"))[0]["problems"])
+        assert "the repair waits for room" in said
+        assert "give-up" not in said
+        assert disk.capacity - disk.used > 40_000
+        disk.capacity = None
+        await trio.sleep(60)
+        assert (await survey(mq, "a"))[0]["problems"] == []
+        assert disk.peek(path(0)) == disk_of(two, "a").peek(path(0))

@@ -55,6 +55,7 @@ async def test_an_answer_waits_for_the_slave_and_says_ok(autojump_clock: MockClo
 
 async def test_without_a_slave_it_is_stored_and_said_at_once(autojump_clock: MockClock) -> None:
     async with pair(slaves=0) as two:
+        await trio.sleep(2)  # a new master holds its first sends
         client, began = await two.client(), trio.current_time()
         answer = await put(client, b"alone")
         assert answer.code == NO_SLAVE

@@ -58,7 +58,7 @@ async def test_no_table_is_taken_from_a_master_that_came_back_with_another_log(a
         await client.commit("g", "T", 0, 0)
         await trio.sleep(11)
         two.lab.world.host("broker-a").crash("disk")
-        empty = await two.master()
+        empty = await two.unwary_master()
         if apache:
             as_apaches(empty)
         await trio.sleep(150)
@@ -81,7 +81,7 @@ async def test_tables_that_were_due_are_not_asked_of_a_master_that_refuses_the_s
         await trio.sleep(0.1)
         two.lab.crash("a")
         two.lab.world.host("broker-a").crash("disk")
-        await two.master()
+        await two.unwary_master()
         await trio.sleep(30)
         assert bodies(await (await two.client("a1")).pull())[:1] == [b"only copy"]
 
@@ -143,7 +143,7 @@ async def test_logs_are_compared_without_everybody_waiting_for_the_disk(autojump
                 disk.evict(path)
         two.lab.crash("a")
         two.lab.world.host("broker-a").crash("disk")
-        await two.master(**small)
+        await two.unwary_master(**small)
         await trio.sleep(2)
         assert "no record in common" in two.lab.brokers["a1"].round.replication.report()["haProblem"]
         assert not disk.struck["cold-read"]

@@ -9,6 +9,7 @@ import trmq
 from simulated.failover.group import MODES, OK, group
 from simulated.relay.rig import MASTER_PORT, ProxyRig, answers, send
 from trmq.broker.serving.handlers.produce.send import PARTS_A_STEP
+from trmq.cluster_ops.survey.cluster import survey
 from trmq.wire.hand_over import NOT_MASTER
 
 pytestmark = pytest.mark.slow
@@ -127,3 +128,17 @@ async def test_if_all_disks_stay_full_sends_wait_for_a_successor_only_once(autoj
                 told_to_wait.append(second)
             await trio.sleep(1)
         assert max(told_to_wait) < 20
+
+
+@pytest.mark.parametrize("size", [1, 3], ids=["an idle master", "a former master"])
+async def test_a_freed_disk_is_no_problem_any_more(autojump_clock, seed, size):
+    async with group("vote", size, seed) as made, made.lab.connect("operator") as mq:
+        await trio.sleep(12)
+        master = next(name for name in made.names if not made[name].is_slave)
+        fill(made[master])
+        assert await made.send(master, BODY) != [OK]
+        await trio.sleep(30)
+        assert any("requests are refused" in problem for problem in (await survey(mq, "a"))[0]["problems"])
+        made[master].host.disk.capacity = None
+        await trio.sleep(30)
+        assert (await survey(mq, "a"))[0]["problems"] == []

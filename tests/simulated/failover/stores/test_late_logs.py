@@ -9,9 +9,10 @@ import trio
 
 from simulated.failover.group import MODES, OK, Group, group, until
 from simulated.failover.steps import FILLER, SMALL, begin_with_the_last_file, expire, masters, move
-from support.defects import known_defect
+from trmq.broker.membership.failover import older_records
 from trmq.cluster_ops.survey.cluster import survey
 from trmq.errors import ConnectionLost
+from trmq.sim.disk import SimDisk
 from trmq.wire.codes import ResponseCode
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", MODES)]
@@ -118,25 +119,31 @@ async def test_slaves_copy_again_one_at_a_time(autojump_clock, mode, seed):
         assert 0 not in holders
 
 
-async def test_the_only_slave_keeps_its_log(autojump_clock, caplog, mode, seed):
-    """It has the only other copy of the acknowledged messages."""
+@pytest.mark.parametrize("is_small", [True, False], ids=["at once", "when it is elected"])
+async def test_the_only_slave_gets_the_older_records_and_takes_over(autojump_clock, monkeypatch, mode, seed, is_small):
+    """It has the only other copy of the acknowledged messages, so it keeps its log meanwhile."""
+    if not is_small:
+        monkeypatch.setattr(older_records, "SMALL_LOG_BYTES", 0)
     async with group(mode, 2, seed, start=False, **SMALL) as made:
-        await begin_with_the_last_file(made)
-        start = made["1"].store.min_phy
+        await made.lab.start_broker("0", broker_name="a", **SMALL)
+        assert await made.send("0", b"old") == [OK]
+        assert (await (await made.client("0")).send("Later", b"waits", {"DELAY": "9"})).code == OK
+        await made.send("0", *FILLER * 8)
+        assert (await (await made.client("0")).send("Later", b"too", {"DELAY": "9"})).code == OK
+        await made.lab.start_broker("1", broker_name="a", broker_role="SLAVE", broker_id=1, sync_from_last_file=True, **SMALL)
+        await trio.sleep(5)
         await move(made, "0", mode)
-        await trio.sleep(120)
-        assert made["1"].store.min_phy == start > 0
-        assert "as soon as another slave has all of this broker's records" in caplog.text
-
-
-@known_defect("a slave cannot copy older records without dropping its log")
-async def test_the_only_slave_gets_the_older_records(autojump_clock, mode, seed):
-    async with group(mode, 2, seed, start=False, **SMALL) as made:
-        await begin_with_the_last_file(made)
-        await move(made, "0", mode)
-        await trio.sleep(120)
-        lacks_from = made["1"].opened.group_file.lacks_from
-    assert lacks_from is None
+        await trio.sleep(60)
+        assert (made["1"].opened.group_file.lacks_from is None) == is_small
+        assert not made["1"].host.disk.exists("trmq/lost.json")
+        made.crash("0")
+        if mode == "vote":  # one of two voters is no majority, so an empty one replaces the master
+            made.world.host("broker-0").disk = SimDisk()
+            await made.start("0")
+        await trio.sleep(300)
+        assert masters(made) == ["1"]
+        assert (await made.read("1"))[:1] == [b"old"]
+        assert b"waits" in (await (await made.client("1")).pull("Later", suspend_timeout_millis=0)).body
 
 
 async def test_a_slave_notices_that_the_master_has_deleted_the_older_records(autojump_clock, mode, seed):

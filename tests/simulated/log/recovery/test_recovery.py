@@ -70,10 +70,10 @@ async def test_damage_below_the_proven_mark_is_refused_with_file_and_remedy(auto
 
 
 async def test_what_was_cut_never_comes_back(autojump_clock: object) -> None:
-    """ref:store#S6: four records, the second is damaged; one new record of the same size must not make the old third and fourth
+    """ref:store#S6: four records, the second is torn; one new record of the same size must not make the old third and fourth
     reappear."""
     machine, starts = await filled(count=4)
-    machine.disk.flip(LOG, starts[1] + 100)
+    machine.disk.rot(LOG, starts[2] - 20, bytes(20))
     async with serving(machine, WIDE, close=False) as service:
         assert service.report.cut is not None
         put(service, "A", 0, b"n0" * 10, KEYS="k9", TAGS="t")

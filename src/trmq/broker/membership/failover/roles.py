@@ -30,6 +30,7 @@ from .broker_id import forget_id
 from .controller_link import ControllerLink
 from .disk_room import DiskRoom
 from .master import ElectedMaster, give_up
+from .older_records import older_segments, use_older_segments
 from .sick_slaves import SickSlaves
 from .slave import ElectedSlave
 from .vote import GroupVote
@@ -113,6 +114,9 @@ class ElectedRoles:
             else:
                 failover.resign(rule)
         assignment = failover.assignment
+        if assignment.rule is not None and opened.group_file.lacks_from is not None and older_segments(opened).is_complete:
+            use_older_segments(opened)
+            return
         if assignment.rule is not None:
             try:
                 assignment.rule.start = await failover.open_epoch(assignment.epoch)

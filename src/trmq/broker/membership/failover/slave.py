@@ -46,11 +46,12 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.headers.replica import Join, JoinResponse
 
 from .comparison import answer_master
+from .older_records import copy_older_segments, is_small, older_segments, use_older_segments
 from .sick_slaves import SickSlaves
 
 logger = logging.getLogger("trmq.replica")
 
-# The pause before a slave without the older records asks again whether it may copy them. It doubles.
+# The pause before a slave without the older records tries again to copy them. It doubles.
 ASK_AGAIN_S = 1.0
 ASK_AGAIN_MAX_S = 60.0
 
@@ -79,6 +80,7 @@ class ElectedJoining(Joining):
         """The connection to the master, and the epoch in which it was elected."""
         self._common: int | None = None
         """The offset up to which this log has the epochs of the master's. None if it has no epochs, or before the comparison."""
+        self._wants_leave = False
         self.follows_late = trio.Event()
         """Set when this slave has followed a master although it lacks older records."""
 
@@ -132,13 +134,6 @@ class ElectedJoining(Joining):
             await self._differs(told.max_offset, told.min_offset)
         if told.lacks_from is not None and self._asked is not None:
             self._failover.late_epoch = self._asked[1]
-        # This slave lacks older records, and the master allows it to drop its log and copy the whole one.
-        if told.may_copy:
-            self._truncate(
-                NewCopyNeeded(
-                    self._opened.store.max_phy, f"{self._opened.group_file.lack}, and another slave has all records of this broker"
-                )
-            )
         return master
 
     async def _has_lost_removal(self, master_start: int) -> bool:
@@ -157,26 +152,18 @@ class ElectedJoining(Joining):
         return any(min(end, self._common) > theirs.get(name, 0) for name, end in removed.items())
 
     def _request(self, since: int) -> Join:
-        return replace(super()._request(since), wants_copy=self._wants_copy() or None)
+        return replace(super()._request(since), wants_copy=self._wants_leave or None)
 
-    def _wants_copy(self) -> bool:
-        """Whether to ask for a new copy of the whole log: this broker can be elected, lacks older records, and has room for them."""
-        store = self._opened.store
-        start = self._opened.group_file.lacks_from
-        if start is None or self._broker.config.async_learner or trio.current_time() < self._broker.rounds.truncation_failure[0]:
+    async def may_leave(self) -> bool:
+        """Ask the master whether another slave has all records of this one, so that the group can do without this one for a while."""
+        self._wants_leave = True
+        try:
+            with suppress(TrmqError):
+                if not self.apache and not (answer := await self._ask_to_join()).code:
+                    return bool(answer.header(JoinResponse).may_copy)
             return False
-        total, free = store.disk.space(store.config.commit_log_path)
-        return not total or total - free + store.min_phy - start < total * min(store.config.disk_force_ratio, store.config.disk_warn_ratio)
-
-    async def may_copy(self) -> bool:
-        """Ask the master, while this slave follows it, whether the slave may drop its log and copy the whole one.
-
-        The answer is only a hint. This slave goes on acknowledging meanwhile, so only the JOIN of the next `find` decides.
-        """
-        with suppress(TrmqError):
-            if self._wants_copy() and not self.apache and not (answer := await self._ask_to_join()).code:
-                return bool(answer.header(JoinResponse).may_copy)
-        return False
+        finally:
+            self._wants_leave = False
 
     async def _elected_apache_master(self) -> MasterAddress:
         """Check the settings and the log of an Apache master, which does not know JOIN. Raises `CannotFollow` or `TruncationNeeded`."""
@@ -308,7 +295,7 @@ class ElectedSlave(SlaveRole):
             await broker.metadata.write_or_wait()
 
     async def _ask_for_older_records(self) -> None:
-        """While this log lacks the group's older records, keep asking whether it may copy them, and reconnect if so.
+        """While this log lacks the group's older records, keep trying to copy them, and then to use them.
 
         It polls, because no event reports that another slave has caught up, that the disk has room, or that the master has deleted the
         records.
@@ -323,8 +310,11 @@ class ElectedSlave(SlaveRole):
             if self.slave.master is not None and (start := await self._source.log_start()) is not None:
                 self._opened.group_file.compare(start)
                 await self._opened.group_file.save()
-            if self.slave.master is not None and await self._joining.may_copy():
-                self.slave.reconnect()
+            if self.slave.master is not None:
+                await copy_older_segments(self._opened, self._joining.connection)
+            if older_segments(self._opened).is_complete and (is_small(self._opened) or await self._joining.may_leave()):
+                use_older_segments(self._opened)
+                return
 
     def _on_request(self, conn: Connection, command: Command) -> Answer:
         """Answer a request that the master sends over the connection of the JOIN."""

@@ -189,13 +189,7 @@ class Joining:
         The master's log begins at `low`. If the master lacks older records itself, `lacks_from` is the start of the group's log.
         """
         file = self._opened.group_file
-        log = self._opened.store.log
         start = low if lacks_from is None else lacks_from
-        is_late = not file.known.compared and start < log.min_phy < log.max_phy
-        # This log begins later than the master's, but its first record has expired. An earlier master may have deleted the older records,
-        # so they do not count as lacking.
-        if is_late and self._has_expired(await self.rules.records.store_ms(log.min_phy)):
-            start = log.min_phy
         file.note_joined()
         file.compare(start, will_skip=lacks_from is not None or self._broker.config.sync_from_last_file)
         await file.save()

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import trio
 
+from trmq.broker.base.settings import store_config
 from trmq.broker.membership.failover.vote import configured_group
-from trmq.broker.membership.roles.slave_role import TABLE_BYTES_MAX
+from trmq.broker.membership.joining.member_client import member_client
 from trmq.broker.state.process import BrokerProcess
+from trmq.common.generations import generation_of
 from trmq.errors import CorruptRecord, DiskFull, StoreMismatch
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.damage import Damaged, Place
@@ -22,11 +24,10 @@ from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.mending.lost_files import restore_file
 from trmq.log.mending.note import read_note
 from trmq.log.truncate import save_tail
-from trmq.remoting import Limits, RemotingClient
 from trmq.replica.epochs import EpochList
-from trmq.replica.standing.assignment import load_epochs
+from trmq.replica.standing.assignment import NEWCOMER_PATH, load_epochs
 from trmq.replica.standing.group_file import has_had_slaves
-from trmq.runtime.nursery import first_cause
+from trmq.replica.standing.identity import load_identity
 
 from .log_repair import LogRepair
 from .members import Copy, Members, is_any_silent
@@ -52,30 +53,6 @@ def is_configured_as_member(broker: BrokerProcess) -> bool:
     return config.elects or broker.is_slave
 
 
-@asynccontextmanager
-async def member_client(broker: BrokerProcess, beside: Callable[[], Awaitable[None]] | None = None) -> AsyncIterator[RemotingClient]:
-    """A client for the other members and the name servers. The task `beside` runs during the block.
-
-    An error in the block leaves it without an exception group.
-    """
-    try:
-        async with trio.open_nursery() as nursery:
-            if beside is not None:
-                nursery.start_soon(beside)
-            limits = Limits(frame_bytes_max=TABLE_BYTES_MAX)
-            client = RemotingClient(broker.host, nursery, limits=limits, credentials=broker.config.inner_credentials)
-            try:
-                yield client
-            # During a slow stop, the scrubber's task still has the client. Its requests must fail as after a lost connection.
-            finally:
-                with trio.CancelScope() as without_waiting:
-                    without_waiting.cancel()
-                    await client.aclose()
-            nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        raise first_cause(group) from None
-
-
 async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog, error: CorruptRecord, damaged_at: int) -> int | None:
     """Repair the log from `damaged_at` to its end, and wait for the members as long as that takes.
 
@@ -90,7 +67,10 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
     note = read_note(log.disk)
     vanished = {noted.start for noted in note.places if noted.has_vanished}
     async with member_client(broker, partial(serve, broker, log, lambda: epochs)) as client:
-        repair = LogRepair(log, Members(broker, client, lambda: note.members), broker.damage, lambda: epochs, GIVE_UP)
+        members = Members(broker, client, lambda: note.members)
+        config = store_config(broker.config, broker.store_host)
+        repair = LogRepair(log, members, broker.damage, lambda: epochs, lambda: config, GIVE_UP)
+        may_truncate = partial(_may_truncate, broker, members, log, epochs)
         at = damaged_at
         has_repaired = False
         while at < log.max_phy:
@@ -98,7 +78,7 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
                 at += len(await loaded(log.disk, partial(log.checked.run, at, PIECE_BYTES)))
                 await trio.lowlevel.checkpoint()
             except Damaged as damaged:
-                if not await _repair(repair, log, damaged.place, error, vanished):
+                if not await _repair(repair, log, damaged.place, error, vanished, may_truncate):
                     return await _give_up_tail(broker, log, damaged.place, epochs)
                 has_repaired = True
                 at = max(at, log.min_phy)
@@ -108,15 +88,22 @@ async def repair_at_start(broker: BrokerProcess, serve: ServeLog, log: CommitLog
     return None
 
 
-async def _repair(repair: LogRepair, log: CommitLog, place: Place, error: CorruptRecord, vanished: set[int]) -> bool:
-    """Try until the place is repaired. Returns False if the group's master has another log there.
+async def _repair(
+    repair: LogRepair,
+    log: CommitLog,
+    place: Place,
+    error: CorruptRecord,
+    vanished: set[int],
+    may_truncate: Callable[[Place, str], Awaitable[bool]],
+) -> bool:
+    """Try until the place is repaired. Returns False if the group's master has another log there, and this log may end at the place.
 
     `vanished` has the bases of the segments whose files were gone. One that has a sound record again is taken out.
     """
     segment = log.segment_at(place.start)
     assert segment is not None
     while True:
-        with suppress(DiskFull):
+        try:
             await restore_file(log.disk, segment.path, segment.size)
             refusals = await repair.attempt(place)
             if refusals is None or (place.start, place.end) != (segment.base, segment.end):
@@ -129,12 +116,46 @@ async def _repair(repair: LogRepair, log: CommitLog, place: Place, error: Corrup
             if verdict == "expired" and segment.end < log.max_phy:
                 await _drop_up_to(log, segment.end)
                 return True
-            if verdict is not None:
+            if verdict is not None and await may_truncate(place, next(copy.member for copy in refusals if copy.is_master)):
                 return False
             if refusals and all(copy.verdict == "unable" for copy in refusals):
                 raise error
-            repair.note_lasting(place)
+            repair.note_lasting(place, refusals)
+        except DiskFull as full:
+            repair.note_no_room(place, full)
         await trio.sleep(RETRY_S)
+
+
+async def _may_truncate(broker: BrokerProcess, members: Members, log: CommitLog, epochs: EpochList, place: Place, master: str) -> bool:
+    """Whether the sound records after the damage may go too. The master at this address cannot replace the damaged one.
+
+    They may if the master has them, or if this broker would give them up at its JOIN anyway. Otherwise they may be the only copy of
+    acknowledged messages: in a restored log, at a slave whose master has lost its disk, or after a forced switch.
+    """
+    if broker.config.elects:
+        own = 0 if log.disk.exists(NEWCOMER_PATH) else epochs.at(place.start).number
+        theirs = await members.epoch_of(master)
+        # A master of the same generation has each record that was committed before its epoch.
+        if 0 < own <= theirs and generation_of(own) == generation_of(theirs):
+            return True
+    elif load_identity(broker.host).was_master:
+        return True
+    if (last := await _last_record(log, place.end)) is None:
+        return True
+    record = await loaded(log.disk, partial(log.checked.raw, last.start, len(last)))
+    return (await members.fetch(master, last.start, len(last))).records == record
+
+
+async def _last_record(log: CommitLog, start: int) -> range | None:
+    """The log offsets of the last sound record that begins at or after `start`."""
+    high = log.max_phy
+    while high > start:
+        low = max(start, high - PIECE_BYTES, (high - 1) - (high - 1) % log.segment_size)
+        if (found := await loaded(log.disk, partial(log.checked.last_sound, low, high))) is not None:
+            return found
+        await trio.lowlevel.checkpoint()
+        high = low
+    return None
 
 
 def _masters_verdict(refusals: list[Copy], *, has_vanished: bool) -> str | None:

@@ -32,6 +32,7 @@ async def list_places(opened: OpenStore) -> GiveUpReport:
     report = GiveUpReport()
     for place in lasting[:PLACES_MAX]:
         try:
+            _check_room(store, place)
             loss = await _loss_at(store, place)
         except ConfigError as error:  # the other places can still be given up
             report.places.append(LostPlace(place.start, place.end, store.log.damage.describe(place), 0, 0, [], refusal=str(error)))
@@ -63,6 +64,12 @@ async def give_up_place(opened: OpenStore, repair: LogRepair, request: GiveUp) -
         return GiveUpReport(outcome=await _give_up(opened, place))
     except Obsolete:
         raise NotNow("the commit log has changed while the command ran: repeat the command") from None
+
+
+def _check_room(store: Store, place: Place) -> None:
+    """Raise `ConfigError` for a place whose repair only waits for room."""
+    if place.lacks_room:
+        raise ConfigError(f"{store.log.damage.describe(place)}, and its repair only waits for room: `trmq ha status` shows the remedy")
 
 
 async def _loss_at(store: Store, place: Place) -> Loss:

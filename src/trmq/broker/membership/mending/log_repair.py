@@ -13,11 +13,14 @@ A record that no member has splits its place. The repair goes on behind it, so o
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from trmq.common.damage_report import DamageReport, Finding
+from trmq.errors import DiskFull, TooManyFiles
+from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Place
 from trmq.log.base.placeholder import is_placeholder, leading_placeholders_size, placeholders_in
+from trmq.log.base.retention import copying_stops
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.commit_log import CommitLog
 from trmq.log.mending.giving_up import drop_checksums
@@ -29,7 +32,6 @@ from .members import Copy, Members, is_any_silent
 logger = logging.getLogger("trmq.broker")
 
 _KEY = "log "
-NO_COPY = "no broker of the group that answers has an intact copy: start the other brokers, or {} to lose these records"
 GIVE_UP = "run `trmq ha give-up` with this broker's address"
 
 
@@ -37,7 +39,13 @@ class LogRepair:
     """Repairs the places of one log, and keeps the broker's `report` in line with them."""
 
     def __init__(
-        self, log: CommitLog, members: Members, report: DamageReport, epochs: Callable[[], EpochList], remedy: str = GIVE_UP
+        self,
+        log: CommitLog,
+        members: Members,
+        report: DamageReport,
+        epochs: Callable[[], EpochList],
+        config: Callable[[], StoreConfig],
+        remedy: str = GIVE_UP,
     ) -> None:
         self.remedy = remedy
         """How the operator gives records up now."""
@@ -45,16 +53,22 @@ class LogRepair:
         self._members = members
         self._report = report
         self._epochs = epochs
+        self._config = config
         self._keys: dict[Place, str] = {}
+        self._obstacles: dict[Place, str] = {}
+        """For the operator: what the repair of each lasting place waits for."""
 
     def update_report(self) -> None:
         """Give each damaged place a finding, and withdraw the findings of the places that are gone."""
         damage = self._log.damage
         self._keys = {place: self._keys.get(place) or f"{_KEY}{place.start}" for place in damage.places}
+        self._obstacles = {place: text for place, text in self._obstacles.items() if place in self._keys and place.is_lasting}
         for key in [key for key in self._report.findings if key.startswith(_KEY) and key not in self._keys.values()]:
             self._report.withdraw(key)
         for place, key in self._keys.items():
-            then = NO_COPY.format(self.remedy) if place.is_lasting else "the broker looks for an intact copy in its group"
+            then = self._obstacles.get(place, "the broker looks for an intact copy in its group")
+            if place.is_lasting and not place.lacks_room:
+                then = f"{then}, or {self.remedy} to lose these records"
             if place.content:
                 then = f"the damaged part contains {place.content}; {then}"
             self._report.note(key, Finding(damage.path_of(place), f"{damage.describe(place)}; {then}", place.is_lasting))
@@ -139,11 +153,29 @@ class LogRepair:
                     return True
         return False
 
-    def note_lasting(self, place: Place) -> None:
-        """Tell the operator and the waiting readers that the place has no sound copy."""
+    def note_lasting(self, place: Place, refusals: Sequence[Copy]) -> None:
+        """Tell the operator and the waiting readers that the place has no sound copy. `refusals` are the members' answers."""
+        self._note_obstacle(place, _why_no_copy(refusals), lacks_room=False)
+
+    def note_no_room(self, place: Place, error: DiskFull) -> None:
+        """Like `note_lasting`, for a repair that waits for disk space or for a descriptor."""
+        remedy = "raise the limit of open files" if isinstance(error, TooManyFiles) else "free some space, but delete no file of the broker"
+        self._note_obstacle(place, f"the repair waits for room ({error}), and then goes on by itself: {remedy}", lacks_room=True)
+
+    def _note_obstacle(self, place: Place, text: str, *, lacks_room: bool) -> None:
+        is_another_cause = place.is_lasting and place.lacks_room != lacks_room
         place.is_lasting = True
+        place.lacks_room = lacks_room
+        self._obstacles[place] = text
         self.update_report()
+        if is_another_cause and place in self._keys:  # the report logs a finding only once
+            logger.error("%s", self._report.findings[self._keys[place]].text)
         self._log.damage.changed.notify_all()
+
+    def _why_no_room(self) -> str | None:
+        """Why the repair must take no further disk space, or None. It stops where a slave stops copying, so votes and tables still fit."""
+        usage = self._log.disk.usage(self._log.folder)
+        return None if copying_stops(self._config(), usage) is None else f"the disk is {usage:.0%} full"
 
     async def _copy_from(self, address: str, patch: Patch) -> Copy | None:
         """Write as much of the place as this member has. Returns its first useless answer, or None if the place is whole."""
@@ -158,7 +190,8 @@ class LogRepair:
             # Another member may still have the records that this one has given up.
             given_up = placeholders_in(copy.records)
             records = copy.records[: given_up[0].start] if given_up else copy.records
-            if not await patch.write(records, is_same_log=has_same_end or self._has_same_epoch(place, place.start, copy)):
+            is_same_log = has_same_end or self._has_same_epoch(place, place.start, copy)
+            if not await patch.write(records, is_same_log=is_same_log, no_room=self._why_no_room()):
                 return copy
         return None
 
@@ -176,3 +209,13 @@ class LogRepair:
         if place in self._keys:  # else retention has removed it meanwhile
             self._report.note_repaired(self._keys[place], how)
             self._log.damage.remove(place)
+
+
+def _why_no_copy(refusals: Sequence[Copy]) -> str:
+    """Say why these answers have brought no copy, and what may bring one."""
+    if unable := ", ".join(copy.member for copy in refusals if copy.verdict == "unable"):
+        return f"{unable} may have an intact copy, but Apache's broker and trmq before 0.5.0 cannot send one: upgrade that broker"
+    if other := next((copy.member for copy in refusals if copy.verdict == "copy" and not is_placeholder(copy.records)), ""):
+        return f"the broker at {other} has records there, but nothing proves that they belong to this log: start the other brokers"
+    silent = ", ".join(copy.member for copy in refusals if copy.verdict == "silent")
+    return f"no broker of the group that answers has an intact copy: start {silent or 'any broker of the group that is stopped'}"

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Literal, NamedTuple
 
 from trmq.broker.membership.joining.joining import client_address
-from trmq.broker.services.cluster.cluster_lookup import member_addresses
+from trmq.broker.services.cluster.cluster_lookup import member_addresses, runtime_of
 from trmq.broker.state.process import BrokerProcess
 from trmq.errors import TrmqError
 from trmq.remoting import RemotingClient
@@ -49,6 +49,11 @@ class Members:
             found.append(client_address(config.ha_master_address))
         return [address for address in dict.fromkeys(found) if address and address != self._broker.public_address]
 
+    async def epoch_of(self, address: str) -> int:
+        """The epoch of the newest election that a member knows of. 0 if it does not tell one."""
+        epoch = (await runtime_of(self._client, address)).get("haEpoch", "")
+        return int(epoch) if epoch.isdecimal() else 0
+
     async def fetch(self, address: str, offset: int, size: int) -> Copy:
         """Ask one member for the records from this log offset on."""
         config = self._broker.config
@@ -56,8 +61,8 @@ class Members:
         try:
             answer = await self._client.request(address, RequestCode.TRMQ_READ_LOG, header, timeout=ASK_S)
             if answer.code != ResponseCode.SUCCESS:
-                return Copy("unable" if is_unknown_request(answer.code, answer.remark) else "silent")
+                return Copy("unable" if is_unknown_request(answer.code, answer.remark) else "silent", member=address)
             told = answer.header(ReadLogResponse)
         except (TrmqError, OSError):
-            return Copy("silent")
+            return Copy("silent", member=address)
         return Copy(told.verdict, bytes(answer.body), told.epoch, told.is_master, told.damage_end, told.member)

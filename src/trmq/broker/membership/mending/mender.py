@@ -16,6 +16,7 @@ import trio
 
 from trmq.broker.base.latest import Latest
 from trmq.broker.base.transitions import STOP_GRACE_S
+from trmq.broker.membership.joining.member_client import member_client
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull, NotNow
@@ -36,7 +37,7 @@ from trmq.runtime.signals import Signal
 from trmq.wire.damage import GiveUp, GiveUpReport
 
 from . import at_start, log_repair
-from .at_start import RETRY_S, ServeLog, is_configured_as_member, member_client
+from .at_start import RETRY_S, ServeLog, is_configured_as_member
 from .derived import mend_derived_files
 from .giving_up import give_up_place, list_places
 from .log_repair import LogRepair
@@ -88,7 +89,9 @@ class Mender:
                 self._members = Members(self._broker, client, self._linked)
                 # A member that waits at its start is neither linked nor at a name server.
                 known = Members(self._broker, client, lambda: [*self._linked(), *self._addresses])
-                repair = self._repair = LogRepair(self._log, known, self._broker.damage, self._epochs, at_start.GIVE_UP)
+                store = self._opened.store
+                repair = LogRepair(self._log, known, self._broker.damage, self._epochs, lambda: store.config, at_start.GIVE_UP)
+                self._repair = repair
 
                 def changed() -> None:
                     repair.update_report()
@@ -187,6 +190,11 @@ class Mender:
 
     # --- the group
 
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The addresses of the other members, also of those that have recently left the name servers."""
+        return self._addresses
+
     def _has_members(self) -> bool:
         """Like `has_members`, from memory: the process may have no free descriptor."""
         return self._opened.group_file.known.slaves > 0 or is_configured_as_member(self._broker)
@@ -258,8 +266,7 @@ class Mender:
                             if place in self._log.damage.places:
                                 await self._repair_one(repair, place)
                 except DiskFull as error:
-                    logger.debug("the repair waits for space or a descriptor: %s", error)
-                    repair.note_lasting(place)
+                    repair.note_no_room(place, error)
             await self.save()
 
     async def _repair_one(self, repair: LogRepair, place: Place) -> None:
@@ -276,7 +283,7 @@ class Mender:
             with trio.move_on_after(NAMING_S), suppress(Damaged, *UNUSABLE):
                 place.content = (await loss_at(self._log, self._opened.store.indexes, place)).summary()
         if place in self._log.damage.places:
-            repair.note_lasting(place)
+            repair.note_lasting(place, refusals)
             self._lose_uncommitted(place)
 
     async def _drop_deleted_start(self) -> None:
@@ -321,10 +328,14 @@ class Mender:
         return True
 
     def _lose_uncommitted(self, place: Place) -> None:
-        """As an elected master, give up a damaged tail that was never committed. No slave can copy past it, so no send could succeed."""
+        """As an elected master, give up a damaged tail that was never committed. No slave can copy past it, so no send could succeed.
+
+        The master knows that only of the records of its own epoch. An inherited one may have been acknowledged although no slave has it,
+        as after a restore. That damage stays until an operator gives it up.
+        """
         failover = self._opened.failover
         rule = None if failover is None else failover.serving.rule
-        if rule is None or rule.over or place.start < rule.committed:
+        if rule is None or rule.over or not self._broker.config.keeps_committed or place.start < max(rule.start, rule.committed):
             return
         counted = rule.members if isinstance(rule, SyncStateSet) else rule.quorum.among or ()
         lacking = [id for id, ack in rule.replicas.identified.items() if 0 <= ack <= place.start and id in counted]

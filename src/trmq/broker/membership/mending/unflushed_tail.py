@@ -1,6 +1,6 @@
 """Gives a killed manual master the damaged records back that it had not flushed yet.
 
-Recovery would end the log at such damage, as at a torn write. The slaves would then be ahead of their master, and could not follow it. But
+Recovery may end the log at such damage, as at a torn write. The slaves would then be ahead of their master, and could not follow it. But
 a kill tears no record that a slave has, and the checksums show which records the log had. An elected master needs none of this: it counts
 as one that may lack records, so another broker wins.
 """
@@ -12,6 +12,7 @@ from functools import partial
 
 import trio
 
+from trmq.broker.membership.joining.member_client import member_client
 from trmq.broker.state.process import BrokerProcess
 from trmq.common.damage_report import Finding
 from trmq.errors import DiskFull
@@ -27,7 +28,7 @@ from trmq.log.mending.note import read_note
 from trmq.log.mending.patch import overwrite
 from trmq.replica.standing.identity import load_identity
 
-from .at_start import has_members, member_client
+from .at_start import has_members
 from .members import Members
 
 ASK_S = 3.0

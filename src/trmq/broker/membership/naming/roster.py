@@ -120,6 +120,10 @@ async def _write(round_: Round, address: str, is_empty: bool) -> None:
             return
         stored = answer.ext.get("value")
         if stored is not None:
+            # The entry may be the only sign of the group's messages, so it stays until `roles.empty_master` has judged it.
+            if opened.origin.is_doubted_by(RosterEntry.decode(stored)):
+                opened.origin.news.set()
+                return
             _warn_of_missed_master(opened, RosterEntry.decode(stored))
         for text in _entry(opened, stored, is_empty).texts():
             if text == stored or (await ask(RequestCode.PUT_KV_CONFIG, place | {"value": text})).code == ResponseCode.SUCCESS:
@@ -159,7 +163,15 @@ def _entry(opened: OpenStore, stored: str | None, is_empty: bool) -> RosterEntry
     if unfinished is None and stored is not None:  # what the previous master has seen holds until this one knows better
         unfinished = RosterEntry.decode(stored).unfinished
     state_version = broker.topics.version.state_version if opened.failover is None else 0
-    return RosterEntry(broker.config.broker_cluster_name, topics, False if is_empty else unfinished or None, state_version)
+    copies = 1 + opened.group_file.known.slaves if opened.failover is None and opened.origin.has_messages else 0
+    return RosterEntry(
+        cluster=broker.config.broker_cluster_name,
+        topics=topics,
+        unfinished=False if is_empty else unfinished or None,
+        state_version=state_version,
+        copies=copies,
+        log=opened.identity.store_id if copies else "",
+    )
 
 
 async def _look(registration: Registration, search: Search, opened_max: int | None) -> bool | None:

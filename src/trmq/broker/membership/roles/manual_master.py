@@ -8,22 +8,27 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import NoReturn
 
 import trio
 
 from trmq.broker.services.changes.manual import ManualChanges
 from trmq.broker.services.cluster.cluster_lookup import is_master, newer_master, slaves_registered, vacant
 from trmq.broker.serving.server.refusals import as_replaced
+from trmq.broker.serving.server.requests import REQUESTS
 from trmq.broker.serving.static_topics.moved_queues import SENDS_WAIT_S, watch_mappings
-from trmq.broker.state.round import Round
+from trmq.broker.state.round import RoleHandlers, Round
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import TrmqError
+from trmq.host import WouldBlock
 from trmq.remoting.lookup import ips_of
+from trmq.replica.slave_session import PAUSE_MAX_S
 from trmq.runtime.signals import Signal
 from trmq.wire.bodies import encode_body
 from trmq.wire.codes import RequestCode
 from trmq.wire.headers.route import QueryDataVersion
 
+from .empty_master import watch_for_other_log
 from .loading import prepare_master_tables
 from .master_role import MasterRole
 
@@ -37,6 +42,8 @@ SILENT_S = 20.0
 """Name servers drop the master of a manual group after this silence. Only then do Apache's consumers and the proxy turn to a slave."""
 STALE_S = 180.0
 """A name server lists a broker for up to 120 s after a power loss. A broker that is still listed after this time is running."""
+FIRST_SEND_S = PAUSE_MAX_S + 0.5
+"""A SYNC_MASTER with an empty store holds its first sends this long, or until it has a slave. A running slave reconnects in that time."""
 
 
 class ManualMaster(MasterRole):
@@ -50,8 +57,13 @@ class ManualMaster(MasterRole):
         self._identified: set[str] = set()
         """The addresses of the registered slaves that have connected with a JOIN."""
         self._began = trio.current_time()
+        self._slaves_told = round_.opened.group_file.known.slaves
         self._lost_from: set[int] = set()
         """The log offsets at which this master may have lost records. `prepare` fills the set, and `ManualChanges` reads it."""
+        self._may_store = trio.Event()
+        """Sends are held until this is set: see `FIRST_SEND_S`."""
+        if not round_.opened.origin.is_in_question or round_.broker.config.broker_role != "SYNC_MASTER":
+            self._may_store.set()
         super().__init__(round_, reader, ManualChanges(round_.master_parts(), round_.opened.group_file, self._lost_from))
 
     def _members_changed(self) -> None:
@@ -59,13 +71,18 @@ class ManualMaster(MasterRole):
         self._look.set()
         self._identified |= {slave.address for slave in self.master.sessions.admitted()}
         self._slave_came.set()
+        if self._replication.replicas.present:
+            self._release_sends()
+        if self._opened.group_file.known.slaves > self._slaves_told:  # the roster's entry counts them
+            self._slaves_told = self._opened.group_file.known.slaves
+            self._broker.registration.accepted.set()
         if self._opened.group_file.known.slaves:  # Apache's slaves send no JOIN
             self.changes.writer.begin()
 
     async def prepare(self) -> None:
-        self._opened.group_file.note_whole()  # an operator has chosen this log
         if self._opened.identity.succeeds_another_master:
             logger.warning("%s", self._opened.group_file.lost_by_promotion)
+        self._opened.group_file.note_whole()  # an operator has chosen this log
         self._opened.group_file.note_master_end(0)
         self._opened.group_file.note_tables(lacking=False)
         await self._opened.note_role(changed=await prepare_master_tables(self._opened))
@@ -80,6 +97,43 @@ class ManualMaster(MasterRole):
         if broker.config.namesrv_addresses:
             nursery.start_soon(watch_mappings, self._round)
             nursery.start_soon(self._show_life)
+            nursery.start_soon(self._tell_of_first_message)
+        if self._opened.origin.is_in_question:
+            nursery.start_soon(watch_for_other_log, self._opened, self._round.remoting)
+        if not self._may_store.is_set():
+            nursery.start_soon(self._hold_first_sends)
+
+    def _working_handlers(self) -> RoleHandlers:
+        working = super()._working_handlers()
+        if self._may_store.is_set():
+            return working
+
+        def hold(*_: object) -> NoReturn:
+            raise WouldBlock(self._may_store.wait)
+
+        # The kernel stores no send meanwhile, because it leaves the first one of each queue to these handlers.
+        held = {code: hold for code, request in REQUESTS.items() if request.action == "Pub"}
+        return RoleHandlers(working.by_code | held, accepts_sends=True)
+
+    async def _hold_first_sends(self) -> None:
+        await trio.sleep(FIRST_SEND_S)
+        while self._opened.origin.suspects:  # `watch_for_other_log` is asking that slave, or is ending the round
+            await self._opened.origin.cleared.wait()
+        self._release_sends()
+
+    def _release_sends(self) -> None:
+        if not self._may_store.is_set():
+            self._may_store.set()
+            self._round.use_handlers(self.handlers())
+
+    async def _tell_of_first_message(self) -> None:
+        """Have the roster's entry written as soon as the log has a message. The next registration may be 30 s away."""
+        opened = self._opened
+        if opened.origin.has_messages:
+            return
+        while not opened.origin.has_messages:
+            await opened.store_service.written.reach(opened.store.max_phy + 1)
+        self._broker.registration.accepted.set()
 
     def _leads_a_group(self) -> bool:
         """Whether this master has or had a slave, and was not replaced."""

@@ -7,13 +7,16 @@ applies only its own deletions. Its slaves may have carried these out, and canno
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.round import Round
 from trmq.broker.tables.log.change_reader import PATH as POSITION_PATH
 from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import DiskFull
+from trmq.runtime.nursery import unless
 
+from .empty_master import begins_empty, wait_for_own_log
 from .loading import refit_tables
 from .manual_master import ManualMaster
 from .manual_slave import ManualSlave
@@ -27,9 +30,15 @@ class ManualRoles:
         self._opened = opened
         self._reader = reader
         reader.copied_below = dict(opened.group_file.known.copied_below)
+        opened.origin.is_in_question = begins_empty(opened)
 
     async def take_role(self) -> None:
-        """The configuration has it already."""
+        """The configuration has it already. But a master with an empty store may have to wait."""
+        origin = self._opened.origin
+        if self._broker.is_slave:
+            origin.is_in_question = False
+        if origin.is_in_question:
+            await unless(self._broker.rounds.stopping, partial(wait_for_own_log, self._opened))
 
     async def fit_tables(self) -> None:
         """Before a round, apply the log's changes to the tables. A former master applies only deletions, and a lone broker nothing."""

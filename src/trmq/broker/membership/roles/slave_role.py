@@ -18,6 +18,7 @@ from trmq.broker.membership.copies.table_follower import APACHE_PERIOD_S, RETRY_
 from trmq.broker.membership.copies.table_source import TableSource
 from trmq.broker.membership.copies.topic_copy import TopicCopy
 from trmq.broker.membership.joining.joining import Joining
+from trmq.broker.membership.joining.member_client import TABLE_BYTES_MAX
 from trmq.broker.services.changes.base import Changes
 from trmq.broker.serving.positions.divergence import follow_divergences
 from trmq.broker.serving.server.refusals import as_slave
@@ -42,9 +43,6 @@ from trmq.wire.headers.replica import MetadataChanged
 from .rate_reports import RateReports
 
 logger = logging.getLogger("trmq.replica")
-
-TABLE_BYTES_MAX = 1 << 30
-"""The largest frame that a slave accepts from its master. A master sends each table in one frame, also one of 100,000 topics."""
 
 
 class SlaveRole:

@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from trmq.broker.membership.failover import vote
-from trmq.broker.membership.mending.at_start import member_client
+from trmq.broker.membership.joining.member_client import member_client
 from trmq.broker.serving.server.waiting_port import serve_while_waiting
 from trmq.broker.serving.server.waiting_tables import tables_below
 from trmq.broker.state.open_store import OpenStore

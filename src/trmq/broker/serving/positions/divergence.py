@@ -5,7 +5,7 @@ the last removes one:
 
     a new master may lack messages        it was a slave, has lost power, is restored, or its election could not vouch for its log
     a new master may lack emptied queues  it copied the log after retention had taken their messages, and begins them at 0 again
-    a slave joins with another log        or the name servers know of a master in between: this master had no sign of that at its start
+    a slave joins with another log        or the name servers know of a master in between, or of messages in a lost store
     the former master joins, and is whole the promotion has lost nothing, so its record goes
 
 A restart records nothing, and ends nothing. Nor does time end a record, because a consumer may stay away for any time. Upholds P-ALO-1.
@@ -126,6 +126,12 @@ def note_lacking_messages(opened: OpenStore, slave_end: int | None = None) -> No
     is_new_store = any(one.is_new_store for one in table.known) and not table.losses and not opened.identity.log_id
     replaces_a_lost_disk = slave_end is not None and is_new_store  # it may have restarted since
     _add(opened, Divergence(0 if replaces_a_lost_disk else start, opened.store.max_phy, opened.store.now_ms()))
+
+
+def note_lost_store(opened: OpenStore) -> None:
+    """Record a divergence at the log's start, because a name server knows that the group had messages in another store."""
+    if not any(one.at == 0 for one in opened.broker.divergences.losses):
+        _add(opened, Divergence(0, opened.store.max_phy, opened.store.now_ms()))
 
 
 def note_whole_former_master(broker: BrokerProcess, end: int) -> None:

@@ -21,8 +21,8 @@ def problem(config: BrokerConfig, group_file: GroupFile) -> str:
     if not config.is_slave:
         return f"{lack}, so it serves no client: start a broker that has these records; {GIVE_UP}"
     return (
-        f"{lack}, so it cannot serve as the master; it copies the missing records from a trmq master as soon as another slave has all of "
-        f"this broker's records and this broker's disk has room; to copy them now, {RESYNC}"
+        f"{lack}, so it cannot serve as the master; it copies the missing records from a trmq master if its disk has room, and uses them "
+        f"at its next start or election at the latest; with Apache's broker as the master, {RESYNC}"
     )
 
 

@@ -51,6 +51,7 @@ def join(round_: Round, conn: Connection, command: Command) -> Answer:
     # The slave has records that this log lacks, and consumers may have read them.
     elif answer.verdict in ("longer", "diverged"):
         note_lacking_messages(opened, header.max_offset)
+        opened.origin.note_slave(header.broker_addr)
     answer = replace(with_divergences(opened, answer), ha_address=broker.registration.ha_address, records_all=lacks_from is None)
     return encode_response(command, ResponseCode.SUCCESS, answer)
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
+from trmq.broker.services.cluster.log_origin import HAS_MESSAGES
 from trmq.broker.services.cluster.replication import TABLES_BELOW
 from trmq.broker.services.stats import TIMER_DEQUEUE_NUMS, TIMER_ENQUEUE_NUMS
 from trmq.broker.serving.handlers.cold import waits_for_the_disk
@@ -55,6 +56,7 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
     table |= broker.guard.report() | opened.owed.report() | capacity.report(round_)
     table |= opened.fitness.report() | broker.disputes.report(broker.offsets.query)
     table[DAMAGE_FIELD] = msgspec.json.encode(damage_state(broker.damage, opened.mending.value)).decode()
+    table[HAS_MESSAGES] = "true" if opened.origin.has_messages else "false"
     # A broker that has never had a slave or a master may run on an empty store, in the place of a lost one.
     table[TABLES_BELOW] = round_.role.tables_below() if opened.group_file.known.slaves else ""
     for feature in opened.features:
