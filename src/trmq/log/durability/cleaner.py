@@ -75,6 +75,7 @@ class Cleaner:
         self._written = written
         self._pause = trio.CancelScope()
         self._cleans = Signal()
+        self._given_ms: int | None = None
         self._asked_below = 0
         self._unseen: list[float] = []
         """When the segments were removed whose space the file system has not shown as free."""
@@ -179,18 +180,19 @@ class Cleaner:
         async with self._cleaning:
             self.rounds += 1
             self._cleans.set()
+            self._given_ms = now_ms
             level = self._admit().level
             self.policy.begin_round(is_filling=level is not Pressure.NONE)
             gone = 0
             asked = max(0, self._asked_below - self._store.min_phy) // self._store.log.segment_size
             self._asked_below = 0
             if at_once or asked or level is not Pressure.NONE or (is_hour if due is None else due):
-                gone = await self._clean(now_ms, at_once, asked)
+                gone = await self._clean(at_once, asked)
             await self.policy.end_round()
             self._admit()
             return gone
 
-    async def _clean(self, now_ms: int | None, at_once: bool, asked: int) -> int:
+    async def _clean(self, at_once: bool, asked: int) -> int:
         """Plan how many segments may go, then remove them one by one. The caller holds `_cleaning`.
 
         The plan has these numbers, each counted from the oldest segment:
@@ -207,7 +209,7 @@ class Cleaner:
         start = store.min_phy
         truncations = self._durability.truncations
         forced = at_once or self.level is Pressure.FORCE
-        ages = await self.segment_ages(now_ms)
+        ages = await self.segment_ages()
         planned_by = store.config
         expired = count_expired(planned_by, ages)
         if not planned_by.clean_forcibly:
@@ -252,12 +254,16 @@ class Cleaner:
                 await self.follow_min()
         return is_dropped
 
-    async def segment_ages(self, now_ms: int | None = None) -> list[int | None]:
+    def now_ms(self) -> int:
+        """The time by which the present round counts ages."""
+        return self._clock.now_ms() if self._given_ms is None or not self._cleaning.locked() else self._given_ms
+
+    async def segment_ages(self) -> list[int | None]:
         """Return `Store.segment_ages`, after reading the time of each segment's first record without blocking the event loop."""
         store = self._store
         async for segment in paced([segment for segment in store.log.segments if segment.begun_ms is None]):
             await loaded(store.disk, partial(store.begun_ms, segment, 0))
-        return store.segment_ages(self._clock.now_ms() if now_ms is None else now_ms)
+        return store.segment_ages(self.now_ms())
 
     def _is_still_spare(self, planned_by: StoreConfig, truncations: int, *, forced: bool, asks: bool) -> bool:
         """Whether the round's plan still allows the removal of the oldest segment. This check never waits.

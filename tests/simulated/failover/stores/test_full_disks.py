@@ -32,6 +32,16 @@ async def with_backlog(made: Group, count: int = 15) -> tuple[str, str]:
     return master, made.others(master)[0]
 
 
+async def with_finished(made: Group, count: int = 15) -> tuple[str, str]:
+    """Like `with_backlog`, but a consumer group has finished the messages."""
+    master, slave = await with_backlog(made, count)
+    client = await made.client(master)
+    await client.pull("T")
+    await client.commit("g", "T", 0, count)
+    await trio.sleep(1)
+    return master, slave
+
+
 async def test_a_slave_with_a_nearly_full_disk_keeps_what_its_master_has(autojump_clock, mode):
     async with group(mode, mapped_file_size_commit_log=SEGMENT) as made:
         master, slave = await with_backlog(made)
@@ -71,8 +81,9 @@ async def test_a_slave_that_has_stopped_copying_still_deletes_what_its_master_ha
         fill(made, slave, 0.96)
         await made.send(master, *[BODY] * 8)
         assert not made[slave].round.replication.link_is_up
-        for name in made.others(slave):
-            fill(made, name, 0.90)
+        client = await made.client(master)
+        await client.pull("T")
+        await client.commit("g", "T", 0, 120)
         await trio.sleep(50)
         master = await made.master()
         assert 0 < made[slave].store.min_phy == made[master].store.min_phy
@@ -85,7 +96,9 @@ async def test_equal_disks_that_fill_together_get_free_again(autojump_clock, mod
         client = await made.client(await made.master())
         for _ in range(8):
             await later(client, 95, b"timer".ljust(5000))
-        master, _ = await with_backlog(made, 120)
+        for name in made.names:  # a broker keeps its reserve of space only on a disk with a size
+            made[name].host.disk.capacity = 1 << 30
+        master, _ = await with_finished(made, 120)
         for name in made.names:
             fill(made, name, share)
         if share == 1:  # no voter can save a vote
@@ -97,24 +110,24 @@ async def test_equal_disks_that_fill_together_get_free_again(autojump_clock, mod
             assert await made.send(master, BODY) == [OK]
             await trio.sleep(10)
         assert all(0 < made[name].store.min_phy <= made[master].store.min_phy for name in made.names)
-        if share < 1:  # else the copies find no room
-            assert sum(message.body.startswith(b"timer") for message in messages(made[master])) == 8
+        assert sum(message.body.startswith(b"timer") for message in messages(made[master])) == 8
 
 
-async def test_a_full_slave_without_a_master_deletes_no_more_than_an_election_needs(autojump_clock, mode):
+@pytest.mark.parametrize(("prepare", "start"), [(with_finished, SEGMENT), (with_backlog, 0)])
+async def test_a_full_slave_without_a_master_deletes_one_finished_file_for_an_election(autojump_clock, mode, prepare, start):
     async with group(mode, mapped_file_size_commit_log=SEGMENT) as made:
-        _, slave = await with_backlog(made)
-        fill(made, slave, 1.0)
-        await trio.sleep(75)
+        _, slave = await prepare(made)
+        await trio.sleep(10)
         made.cut(slave)
+        fill(made, slave, 1.0)
         await trio.sleep(50)
         assert made[slave].store.min_phy == 0
-        await trio.sleep(70)
-        assert made[slave].store.min_phy == SEGMENT
+        await trio.sleep(100)
+        assert made[slave].store.min_phy == start
 
 
-@pytest.mark.parametrize("share", [0.88, 1.0])
-async def test_a_master_whose_disk_fills_alone_hands_over_before_it_deletes(autojump_clock, mode, share, seed):
+@pytest.mark.parametrize("share", [0.92, 1.0])
+async def test_a_master_whose_disk_fills_alone_with_a_backlog_hands_over(autojump_clock, mode, share, seed):
     async with group(mode, seed=seed, mapped_file_size_commit_log=SEGMENT) as made:
         old, _ = await with_backlog(made)
         fill(made, old, share)
@@ -127,7 +140,7 @@ async def test_a_master_whose_disk_fills_alone_hands_over_before_it_deletes(auto
 
 async def test_equal_disks_at_the_ratio_do_not_move_the_role_with_each_file(autojump_clock, mode):
     async with group(mode, mapped_file_size_commit_log=SEGMENT) as made:
-        await with_backlog(made, 120)
+        await with_finished(made, 120)
         for name in made.names:
             fill(made, name, 0.86)
         await trio.sleep(60)
@@ -175,18 +188,10 @@ async def test_a_position_that_found_no_room_skips_no_change_after_a_kill(autoju
         assert change_reader._load((await made.start(slave)).host.disk) == end
 
 
-@pytest.mark.parametrize("share", [0.88, 1.0])
-async def test_a_master_that_has_deleted_with_its_group_does_not_delete_alone(autojump_clock, mode, share, seed):
+async def test_a_master_whose_disk_fills_alone_deletes_finished_files_and_its_slaves_keep_theirs(autojump_clock, mode, seed):
     async with group(mode, seed=seed, mapped_file_size_commit_log=SEGMENT) as made:
-        old, _ = await with_backlog(made, 60)
-        for name in made.names:
-            fill(made, name, 0.88)
-        await trio.sleep(25)
-        start = made[old].store.min_phy
-        assert start > 0
-        for name in made.others(old):
-            made[name].host.disk.capacity = None
-        fill(made, old, share)
-        await made.master(but=old, within=25)
+        master, _ = await with_finished(made, 60)
+        fill(made, master, 0.88)
         await trio.sleep(30)
-        assert [made[name].store.min_phy <= start for name in made.names] == [True] * 3
+        assert (await made.master(), made[master].store.min_phy > 0) == (master, True)
+        assert [made[name].store.min_phy for name in made.others(master)] == [0, 0]

@@ -183,6 +183,8 @@ async def test_a_full_master_does_not_wait_for_a_slave_that_cannot_take_over(aut
         await trio.sleep(5)
         await move(made, "0", mode)
         await trio.sleep(5)
+        await (client := await made.client("0")).pull("T")
+        await client.commit("g", "T", 0, len(FILLER) * 20)
         for name in "01":
             made[name].host.disk.capacity = int(made["0"].host.disk.used / 0.84)
         for _ in range(120):

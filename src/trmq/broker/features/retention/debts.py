@@ -127,9 +127,10 @@ class Debts:
         """Find the debts below this log offset, which is the start of a segment."""
         store = self._store
         self._broker.offsets.needed_again.clear()
-        ages = await self._broker.store_service.cleaner.segment_ages()
+        cleaner = self._broker.store_service.cleaner
+        ages = await cleaner.segment_ages()
         ends = [(segment.end, age) for segment, age in zip(store.log.segments, ages, strict=False) if age is not None]
-        survey = Survey(limit, ends, self._broker.now_ms())
+        survey = Survey(limit, ends, cleaner.now_ms())
         known_units = self._units
         self._units = {}
         await self._add(survey, store.indexes.unsorted_keys(), known_units)

@@ -48,7 +48,7 @@ class OwedMessages:
         self._measured_at = -inf
         self._measure_took_s = 0.0
         self._kept_from = 0
-        """Up to this log offset, retention could free the log, as of the last measurement."""
+        """Below this log offset, the last measurement has found only debts that are small enough to be carried."""
         self.held: dict[Holder, int] = {}
         """The holders that an operator should know of, each with the bytes of log that it keeps, the most first."""
         self._held_by_topic: dict[str, dict[str, int]] = {}
@@ -153,7 +153,7 @@ class OwedMessages:
         space = LogSpace(store.min_phy, store.max_phy, room)
         named: list[tuple[int, Holder]] = []
         blockers: list[Hold] = []
-        kept_from = store.min_phy if self._blocked_below else NOTHING
+        kept_from = NOTHING
         async for hold in paced(holds):
             if space.keeps_files(hold):
                 kept_from = min(kept_from, hold.location)
@@ -193,11 +193,16 @@ class OwedMessages:
         return 0
 
     @property
-    def freeable_bytes(self) -> int:
-        """About how many bytes of its log the broker can delete when the disk fills."""
+    def finished_bytes(self) -> int:
+        """The size of the oldest segments that have only finished messages, and a few that can be carried."""
         store = self._store
         kept_from = min(self._kept_from, store.max_phy)
-        return max(0, kept_from - kept_from % store.log.segment_size - store.min_phy) if store.config.clean_forcibly else 0
+        return max(0, kept_from - kept_from % store.log.segment_size - store.min_phy)
+
+    @property
+    def freeable_bytes(self) -> int:
+        """About how many bytes of its log the broker deletes when the disk fills."""
+        return self.finished_bytes if self._store.config.clean_forcibly and self.blocker is None else 0
 
     def held_by(self, topic: str) -> dict[str, int]:
         """The topic's part of `held`, by group."""

@@ -116,7 +116,8 @@ class DiskRoom:
         Retention calls this before each of its periodic runs. The name does not mean a round of the broker.
         """
         assignment = self._failover.assignment
-        if not assignment.master or assignment.epoch > self._failover.epochs.last_number:
+        # On a disk without a free byte, the reserve also takes the copies of the few messages that keep a finished file.
+        if not assignment.master or assignment.epoch > self._failover.epochs.last_number or self._opened.owed.finished_bytes:
             self._broker.reserve.free_space()
         # A file system that reports no usage has no size. But with a compaction topic, no file could be deleted for an election.
         if self._store.disk.usage("") or self._opened.compaction.holds_files:
