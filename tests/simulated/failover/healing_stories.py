@@ -101,7 +101,7 @@ async def a_master_comes_back_empty() -> list[Event]:
         for _ in range(3):
             await put(await two.client())
         two.lab.world.host("broker-a").crash("disk")
-        emptied = await two.master()
+        emptied = await two.unwary_master()
         await put(await two.client())
         await emptied.change_role("SLAVE", 2)
         await two.lab.brokers["a1"].change_role("SYNC_MASTER")
