@@ -18,6 +18,7 @@ from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.changes.master import MasterParts
 from trmq.broker.services.cluster.answers import committed_frames
 from trmq.broker.services.cluster.replication import Replication
+from trmq.broker.services.passed_parts import PassedParts
 from trmq.broker.services.start_times import StartTimes
 from trmq.broker.services.write.admission import Admission
 from trmq.broker.services.write.kernel_writer import KernelWriter
@@ -93,6 +94,7 @@ class Round:
     replication: WhileRoundServes[Replication]
     first_copies: FirstCopies
     start_times: WhileRoundServes[StartTimes]
+    passed_parts: WhileRoundServes[PassedParts]
     acks: WhileRoundServes[AckService]
     admission: WhileMasterServes[Admission]
     stored_sends: WhileMasterServes[StoredSends]
@@ -139,6 +141,7 @@ class Round:
             nursery=nursery,
             remoting=remoting,
         )
+        self.passed_parts = PassedParts(nursery)
         broker.registration.begin_round(config)
         broker.housekeeping.offset_watch.begin_again()
         broker.disputes.begin_round(is_master=not broker.is_slave)

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from simulated.client.lab import pair, running, take
 from simulated.client.static_rig import QUEUE, QUEUES, Operator, created, send, three_parts
 from simulated.failover.group import Group
-from support.defects import known_defect
+from trmq import Client
 from trmq.broker.serving.static_topics.remapping import _spread_epoch
 from trmq.broker.tables.mappings import next_logic_offset
 from trmq.cluster_ops.survey.groups import group_rows
@@ -231,13 +231,42 @@ async def test_the_list_of_groups_counts_a_part_that_the_group_has_not_reached(a
     assert lags == [len(sent) - 1]
 
 
-@known_defect("the lag of each part is counted alone")
-async def test_a_group_at_the_end_of_the_last_part_has_no_lag(autojump_clock: MockClock) -> None:
+async def lag(mq: Client) -> int:
+    await trio.sleep(1)
+    return sum(queue.lag for queue in await mq.admin.progress("g", "S"))
+
+
+@pytest.mark.parametrize("commits", [(1, 20_002), (20_002,), (1, 20_000, 20_002)])
+async def test_a_group_at_the_end_of_the_last_part_has_no_lag(commits: tuple[int, ...], autojump_clock: MockClock) -> None:
     async with running("a", "b") as lab, lab.connect() as mq:
         operator = await created(lab)
         await mq.admin.create_group("g")
-        sent = await three_parts(operator, mq)
-        for offset in 1, sent[-1] + 1:
+        await three_parts(operator, mq)
+        for offset in commits:
             await operator.ask("a", RequestCode.UPDATE_CONSUMER_OFFSET, commitOffset=offset)
-        lag = sum(queue.lag for queue in await mq.admin.progress("g", "S"))
-    assert lag == 0
+        assert await lag(mq) == 0
+        assert lab.brokers["b"].offsets.query("g", "S", 2) == 2
+
+
+async def test_a_seek_back_holds_although_the_passed_parts_are_being_finished(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        operator = await created(lab)
+        await mq.admin.create_group("g")
+        await three_parts(operator, mq)
+        for offset in 20_002, 1:
+            await operator.ask("a", RequestCode.UPDATE_CONSUMER_OFFSET, commitOffset=offset)
+        await trio.sleep(200)
+        assert await operator.offset("a", RequestCode.QUERY_CONSUMER_OFFSET) == 1
+
+
+async def test_a_passed_part_is_finished_when_its_broker_returns(autojump_clock: MockClock) -> None:
+    async with running("a", "b") as lab, lab.connect() as mq:
+        operator = await created(lab)
+        lab.brokers["a"].groups.find("g")
+        await three_parts(operator, mq)
+        lab.crash("b")
+        assert (await operator.ask("a", RequestCode.UPDATE_CONSUMER_OFFSET, commitOffset=20_002)).code == 0
+        await trio.sleep(10)
+        await lab.start_broker("b")
+        await trio.sleep(130)
+        assert lab.brokers["b"].offsets.query("g", "S", 2) == 2

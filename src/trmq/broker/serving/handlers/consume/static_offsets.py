@@ -5,7 +5,8 @@ group with the last part is the *leader*. It gets the request, asks the parts fo
 
 **A group's offset is kept by the part that contains it**, as a physical offset. The newest part with an offset above 0 decides. So a commit
 that goes back sets the later parts to 0, and a commit of a part's first offset is stored as the end of the part before. Apache lets the
-newest part with any offset decide, so its groups cannot go back into an older part.
+newest part with any offset decide, so its groups cannot go back into an older part. In the background, the leader sets the
+parts before the deciding one to their ends (`PassedParts`).
 
 Source: `ConsumerManageProcessor#rewriteRequestForStaticTopic`, `AdminBrokerProcessor#rewriteRequestForStaticTopic`.
 """
@@ -20,6 +21,7 @@ import attrs
 from trmq.broker.base.commit.pending_acks import Stored
 from trmq.broker.base.turns import finished
 from trmq.broker.services.changes.elected import ElectedChanges
+from trmq.broker.services.passed_parts import Key
 from trmq.broker.serving.handlers.cold import Crowded
 from trmq.broker.serving.static_topics.parts import forward, is_physical, naming, proof
 from trmq.broker.state.round import Handler, Round
@@ -34,6 +36,7 @@ from trmq.wire.frame import FrameDecoder
 from trmq.wire.headers.pull import (
     BEGAN_MS,
     LAST_READ,
+    OFFSET_CHOSEN,
     GetEarliestMsgStoretimeResponse,
     GetMinOffset,
     OffsetResponse,
@@ -181,6 +184,7 @@ async def group_offset(queue: LogicalQueue) -> bytes:
     for part in reversed(queue.parts):
         offset = await queue.committed(part, header.consumer_group)
         if offset > 0:
+            _finish_passed_soon(queue, (header.consumer_group, header.topic, header.queue_id))
             return queue.answer(part, offset)
         if offset == 0:
             at_start = part
@@ -214,13 +218,50 @@ def or_logical_commit(handler: Handler) -> Handler:
             raise RemoteProtocolError(f"commitOffset {header.commit_offset} must not be negative", ResponseCode.INVALID_PARAMETER)
         offset = last.physical(header.commit_offset)
         if last.bname != broker.config.broker_name or (not offset and len(queue.parts) > 1):
-            return Job(partial(_commit_older, queue, header))
+            return Job(partial(_commit_and_finish, queue, header))
+        _finish_passed_soon(queue, (header.consumer_group, header.topic, header.queue_id))
         fields = command.ext | naming(queue.topic, last) | {"commitOffset": str(offset)}
         if header.last_read:
             fields[LAST_READ] = trail_from(header.last_read, last.logic_offset)
         return handler(round_, conn, Command(command.code, command.opaque, command.flag, fields=fields, serialize=command.serialize))
 
     return run
+
+
+async def _commit_and_finish(queue: LogicalQueue, header: UpdateConsumerOffset) -> bytes:
+    key = header.consumer_group, header.topic, header.queue_id
+    with queue.round.passed_parts.committing(key):
+        answer = await _commit_older(queue, header)
+    if place_of(queue.parts, header.commit_offset):
+        _finish_passed_soon(queue, key)
+    return answer
+
+
+def _finish_passed_soon(queue: LogicalQueue, key: Key) -> None:
+    broker = queue.round.broker
+    if len(queue.parts) > 1 and key[0] in broker.groups.table and not broker.is_slave:
+        queue.round.passed_parts.start(key, partial(_finish_passed, queue, key))
+
+
+async def _finish_passed(queue: LogicalQueue, key: Key) -> None:
+    """Commit the end of each part before the one that decides the group's offset. That leaves the logical offset as it is."""
+    group, topic, queue_id = key
+    broker = queue.round.broker
+    mapping = broker.topics.mappings.get(topic)
+    hosted = None if mapping is None else mapping.hosted_queues.get(queue_id)
+    # Since a failed attempt, the queue may have moved, and the topic or the group may have been deleted.
+    if mapping is None or not hosted or hosted[-1].bname != mapping.bname or group not in broker.groups.table:
+        return
+    passed = list(readable_parts(mapping, queue_id))
+    while passed and await queue.committed(passed.pop(), group) <= 0:
+        pass
+    for part in passed:
+        end = await queue.offset(part, RequestCode.GET_MAX_OFFSET)
+        if max(0, await queue.committed(part, group)) < end:
+            # This creates the group at a broker from which it has never pulled.
+            await queue.ask(part, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, group=group)
+            chosen = {LAST_READ: "", OFFSET_CHOSEN: "true"}
+            await queue.ask(part, RequestCode.UPDATE_CONSUMER_OFFSET, consumerGroup=group, commitOffset=str(end), **chosen)
 
 
 async def _commit_older(queue: LogicalQueue, header: UpdateConsumerOffset) -> bytes:
