@@ -229,8 +229,8 @@ def again_from_here(history: History) -> Witnesses:
     "joined or left, and that there was no recent fault; P-REB-2 has the exact definition. So a fault in any broker group can postpone "
     "the retry, but a fault at a consumer of another consumer group cannot. Exception: a retry may never arrive if faults destroyed every "
     "copy of it that the broker's answer promised (P-LOSS-1). Exception: the broker accepts a failed message but drops it, and stores "
-    "neither a retry nor a dead letter, in three cases: an operator has deleted or purged the message's topic; the consumer group has "
-    "retryQueueNums=0; or the consumer is Apache's Go client, and retention has already deleted the message.",
+    "neither a retry nor a dead letter, in two cases: an operator has deleted or purged the message's topic; "
+    "or the consumer is Apache's Go client, and retention has already deleted the message.",
     source=f"{SEND_BACK}; {NOT_LOST}",
     kind="eventually",
     mutants=("retry_waits_a_level_more", "taken_back_and_dropped"),
@@ -272,8 +272,8 @@ def comes_again(history: History) -> Witnesses:
     "copy that the broker stored may still arrive. A send-back is in doubt if the broker has not confirmed it, or if the consumer or the "
     "master had a fault while it was under way or in the 40 s before. Exception: a duplicate of an earlier try of a failed message may "
     "still arrive after the last try (P-DUP-3, P-DUP-4). Exception: the broker accepts a failed message but drops it, and stores neither "
-    "a retry nor a dead letter, in three cases: an operator has deleted or purged the message's topic; the consumer group has "
-    "retryQueueNums=0; or the consumer is Apache's Go client, and retention has already deleted the message.",
+    "a retry nor a dead letter, in two cases: an operator has deleted or purged the message's topic; "
+    "or the consumer is Apache's Go client, and retention has already deleted the message.",
     source=SEND_BACK,
     mutants=("dlq_loses_key", "dlq_loses_origin", "retries_beyond_the_limit"),
 )

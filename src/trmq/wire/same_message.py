@@ -109,12 +109,19 @@ def is_record_of_send(stored: StoredMessage, sent: Message, last_level: int, *, 
     )
 
 
+def with_start_time(properties: Mapping[str, str]) -> Mapping[str, str]:
+    """The properties with a TIMER_DELIVER_MS for their START_DELIVER_TIME, unless they ask for a timer in another way."""
+    if names.START_DELIVER_TIME in properties and properties.keys().isdisjoint(names.TIMERS):
+        return {**properties, names.TIMER_DELIVER_MS: properties[names.START_DELIVER_TIME]}
+    return properties
+
+
 def _asked_delay(message: Message, last_level: int) -> int | dict[str, str]:
     """The delay that the producer asked for: a level up to `last_level`, or else the properties that ask for a time.
 
     A level wins over a timer.
     """
-    asked = {name: value for name, value in message.properties.items() if name in DELAYS}
+    asked = {name: value for name, value in with_start_time(message.properties).items() if name in DELAYS}
     # A half message has its delay under other names until the commit.
     if names.TRAN_MSG in message.properties:
         asked = renamed(asked, RELEASED)

@@ -162,6 +162,7 @@ class Round:
             replication=self.replication,
             acks=self.acks,
             failover=opened.failover,
+            group_file=opened.group_file,
         )
         self.stored_sends = self._new_stored_sends()
         self.kernel_writer = self._new_kernel_writer() if kernel.compiled else None

@@ -91,6 +91,33 @@ async def test_a_group_that_does_not_begin_at_the_end_says_itself_where(
         assert await committed(client, queue_id=2) == (0, "0")
 
 
+async def test_a_group_that_has_asked_for_a_time_chooses_also_in_a_young_queue(autojump_clock: MockClock) -> None:
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await trio.sleep(1)
+        await client.heartbeat(where="CONSUME_FROM_TIMESTAMP")
+        await client.send("T", queue_id=1)
+        assert await committed(client) == (ResponseCode.QUERY_NOT_FOUND, None)
+        assert [await committed(client, queue_id=queue_id) for queue_id in (1, 2)] == [(0, "0")] * 2, "nothing there is older than it"
+
+
+async def test_a_commit_that_a_full_table_cannot_store_fails(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trmq.broker.tables.offset_quota.QUEUES_MAX", 1)
+    async with running() as lab:
+        client = await lab.client()
+        await client.send("T")
+        await client.heartbeat()
+
+        async def commit(queue_id: int) -> int:
+            header = UpdateConsumerOffset(consumer_group="g", topic="T", queue_id=queue_id, commit_offset=0)
+            return (await client.ask(RequestCode.UPDATE_CONSUMER_OFFSET, header)).code
+
+        assert [await commit(0), await commit(1)] == [0, ResponseCode.SYSTEM_ERROR]
+        lab.broker.offsets.reset("g", "T", 0, 1)
+        assert await commit(0) == 0, "a pending reset ignores it"
+
+
 async def test_commits_are_kept_and_checked(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()

@@ -31,6 +31,17 @@ async def test_each_property_is_delivered_at_its_time_and_in_the_order_of_times(
         assert (message.flag, message.born_ms, message.properties["TAGS"]) == (7, 1_600_000_000_000, "t")
 
 
+async def test_the_start_time_of_ons_client_delays_a_message_once_also_if_its_send_is_repeated(autojump_clock: MockClock) -> None:
+    async with running(duplicate_window_keys=100) as lab:
+        client = await lab.client()
+        properties = {"__STARTDELIVERTIME": str(lab.broker.now_ms() + 5000), "UNIQ_KEY": "U"}
+        for _ in range(2):
+            assert (await client.send("T", b"later", properties)).code == 0
+        await client.send("T", b"past", {"__STARTDELIVERTIME": "17"})
+        assert await after(lab.broker, 4) == [b"past"]
+        assert await after(lab.broker, 2) == [b"past", b"later"]
+
+
 async def test_a_stream_of_timers_shares_few_commits_and_single_ones_behind_it_are_punctual(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client, began_ms = await lab.client(), lab.broker.now_ms()

@@ -73,16 +73,15 @@ async def test_the_groups_maximum_counts_when_the_consumer_names_none(autojump_c
         assert len(all_of(lab, "%DLQ%g")) == 1
 
 
-async def test_a_group_without_retry_queues_drops_it(autojump_clock: MockClock) -> None:
+async def test_a_group_without_retry_queues_gets_a_dead_letter(autojump_clock: MockClock) -> None:
     async with running() as lab:
         client = await lab.client()
         config = SubscriptionGroupConfig(group_name="g", retry_queue_nums=0)
         await client.ask(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, None, encode_body(config))
         await client.send("T", b"x")
         [message] = decode_records((await client.pull()).body)
-        before = lab.broker.store.max_phy
         assert (await give_back(client, message)).code == 0
-        assert lab.broker.store.max_phy == before
+        assert [letter.body for letter in all_of(lab, "%DLQ%g")] == [b"x"]
 
 
 @pytest.mark.parametrize(

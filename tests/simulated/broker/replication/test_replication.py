@@ -466,7 +466,6 @@ async def test_a_slave_whose_master_has_an_impossible_address_goes_on_serving(
 
 
 async def test_a_message_given_back_is_at_the_slave_or_the_answer_says_that_it_is_not(autojump_clock: MockClock) -> None:
-    """An error makes clients store another copy. Without a slave, that copy would not be replicated either."""
     async with pair() as two:
         client = await two.client()
         assert (await put(client)).code == OK
@@ -482,7 +481,7 @@ async def test_a_message_given_back_is_at_the_slave_or_the_answer_says_that_it_i
         two.lab.world.host("broker-a1").crash("kill")
         await trio.sleep(30)
         answer = await client.ask(RequestCode.CONSUMER_SEND_MSG_BACK, fields)
-        assert (answer.code, answer.remark) == (OK, "SLAVE_NOT_AVAILABLE")
+        assert answer.code == ResponseCode.SERVICE_NOT_AVAILABLE
 
 
 async def test_how_replication_is_doing(autojump_clock: MockClock) -> None:

@@ -87,7 +87,7 @@ class RetryCopyAnswer(SendAnswer, gc=False, eq=False):
         """Answer a timeout with an error, unless the request comes directly from trmq's client.
 
         Java's consumer ignores the status of this send, and would take a timeout for a success. SLAVE_NOT_AVAILABLE stays a status, because
-        a master that has no slave goes on alone.
+        a master that has never had a slave goes on alone.
         """
         reads_status = self.request.language == OWN_LANGUAGE and FORWARDED_FOR not in self.request.ext
         if self.answer is None or reads_status or code == ResponseCode.SLAVE_NOT_AVAILABLE:

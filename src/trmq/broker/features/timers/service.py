@@ -13,6 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from trmq import kernel
 from trmq.broker.base.census import Census
@@ -34,6 +35,7 @@ from trmq.message import (
     HOST_V6_SIZE,
     MOVED_FROM,
     PROPERTIES_BYTES_MAX,
+    START_DELIVER_TIME,
     TIMER_DEL_UNIQKEY,
     TIMER_DELIVER_MS,
     TIMER_OUT_MS,
@@ -45,6 +47,7 @@ from trmq.message import (
 from trmq.runtime.signals import Broadcast, Signal
 from trmq.wire.codes import ResponseCode
 from trmq.wire.recall import RecallHandle, clock_ahead_ms
+from trmq.wire.same_message import with_start_time
 
 from .admission import QUEUE, checked_ms, slot_ms, timer_request
 from .pending import Pending
@@ -92,7 +95,7 @@ class TimerService(Feature):
     """
 
     topic = TIMER_TOPIC
-    properties = frozenset(TIMERS)
+    properties = frozenset({*TIMERS, START_DELIVER_TIME})
     private_properties = PRIVATE
 
     def __init__(self, broker: BrokerServices) -> None:
@@ -154,6 +157,8 @@ class TimerService(Feature):
 
         Raises `RemoteProtocolError` or `MessageIllegal`.
         """
+        if START_DELIVER_TIME in request.properties:
+            request = replace(request, properties=with_start_time(request.properties))
         if not request.again and request.born_ms is not None:
             self.check_date(request.properties, request.born_ms)
         moved = timer_request(request, self.broker.config, self.broker.now_ms())

@@ -15,6 +15,7 @@ from trmq.host import WouldBlock
 from trmq.log import StoreService
 from trmq.message import RETRY_PREFIX, UNIT, UNIT_SUBSCRIPTION, WRITE
 from trmq.replica.standing.assignment import Failover
+from trmq.replica.standing.group_file import GroupFile
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.hand_over import MayNeedMaster, NeedsMaster
@@ -33,6 +34,7 @@ class Admission:
     _replication: Replication
     _acks: AckService
     _failover: Failover | None
+    _group_file: GroupFile
 
     def any_queue(self, count: int) -> int:
         """The queue for a message whose request names none."""
@@ -75,6 +77,21 @@ class Admission:
             if rule is not None and rule.is_cut_off:
                 raise MayNeedMaster(str(error), error.response_code) from None
             raise
+
+    def check_slave_for_retry(self) -> None:
+        """Refuse the copy of a failed message at a SYNC_MASTER whose slaves are all away. Its consumer then keeps the message.
+
+        The consumer would commit past the message, also at a slave that is promoted without the copy. A master that has never had a
+        slave goes on alone.
+        """
+        replication = self._replication
+        is_alone = self._failover is None and not replication.replicas.connected and replication.policy.size() > 1
+        if is_alone and self._group_file.known.slaves:
+            remark = (
+                "the failed message is not taken back, because this SYNC_MASTER has no slave now, and a promotion would lose it: keep the "
+                "message; start a slave, or give this broker the role ASYNC_MASTER"
+            )
+            raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def wait_for_index(self) -> None:
         """Raises `WouldBlock` while the key index lags, or a sender of many keys could fill the memory. Call it before the append."""

@@ -65,6 +65,10 @@ LATE_MS = 120_000
 YOUNG_BYTES = 4 << 30
 """A queue whose first message lies less than this behind the log's end is young. Apache takes 40 % of the machine's memory; a
 fixed number behaves the same everywhere."""
+TABLE_IS_FULL = (
+    "the offset is not stored, because this broker has no room for more consumer offsets: delete groups and topics that are unused, or "
+    "restart the broker"
+)
 
 
 @or_logical(group_offset)
@@ -120,19 +124,21 @@ def _start(opened: OpenStore, group: str, topic: str, queue_id: int) -> int | No
     """Return where a group without an offset begins, or None to let the client choose.
 
     It begins at 0 in a young queue and in a retry topic, and at the oldest message if it is the topic's first group. Otherwise it begins
-    at the first message stored since it subscribed. A group with a
-    setting of `NOT_AT_END` chooses, unless the whole queue is newer than the group. So does a group that asks before its heartbeat.
+    at the first message stored since it subscribed. A group with a setting of `NOT_AT_END` chooses, unless the whole queue is newer than
+    the group. So does a group that asks before its heartbeat. One that has asked for a time also chooses in a young queue.
     """
     broker = opened.broker
-    if _young(opened, topic, queue_id) or topic.startswith(RETRY_PREFIX):
+    known = broker.clients.consumers.get(group)
+    queue = opened.store.queue(topic, queue_id)
+    where = "" if known is None else known.consume_from_where
+    has_own_time = where == "CONSUME_FROM_TIMESTAMP" and not is_kept_for(broker.topics, group, topic)
+    has_messages = queue is not None and queue.max_offset > 0
+    if topic.startswith(RETRY_PREFIX) or (_young(opened, topic, queue_id) and not (has_own_time and has_messages)):
         return 0
     if broker.offsets.began.get(f"{topic}@{group}") == 0:  # its offsets have expired, and it may ask before its heartbeat
         return opened.compaction.min_offset(topic, queue_id)
-    known = broker.clients.consumers.get(group)
-    queue = opened.store.queue(topic, queue_id)
     since_ms = reads_since_ms(broker.topics, broker.groups, broker.offsets, group, topic)
-    # Such a group has asked for a time of its own, so it is not led to the messages that were kept for a topic's first group.
-    if known is not None and known.consume_from_where == "CONSUME_FROM_TIMESTAMP" and not is_kept_for(broker.topics, group, topic):
+    if has_own_time:  # so it is not led to the messages that were kept for a topic's first group
         since_ms = broker.offsets.since_ms(group, topic)
     if queue is None or since_ms is None:
         return None
@@ -278,8 +284,9 @@ def update_consumer_offset(round_: Round, conn: Connection, command: Command) ->
     if (chosen or command.ext.get(PROVISIONAL) == "false") and broker.offsets.settle(place[0], (header.queue_id,)):
         broker.metadata.mark(offsets.PATH)
     if not broker.offsets.commit(header.consumer_group, header.topic, header.queue_id, offset):
-        # A reset is pending, or the table is full. The commit is ignored, and the answer is still SUCCESS.
-        remark = "Offset has been previously reset"
+        if not broker.offsets.reset_pending(header.consumer_group, header.topic, header.queue_id):
+            raise RemoteProtocolError(TABLE_IS_FULL, ResponseCode.SYSTEM_ERROR)
+        remark = "Offset has been previously reset"  # the commit is ignored, and the answer is SUCCESS, as Apache's
     elif chosen and (offset < before or unconfirmed.pop(place, None) == offset):
         # This is a move back, or the repeat of one that too few slaves have confirmed. The repeat must wait for them too.
         broker.offsets.note_choice(*place, opened.store.max_phy, is_rewind=True)

@@ -370,6 +370,7 @@ def _send_general(
     is_retry_copy = topic.startswith(RETRY_PREFIX) and header.producer_group == INNER_PRODUCER_GROUP
     if is_retry_copy:
         properties.pop(WAIT, None)
+        round_.admission.check_slave_for_retry()
     if properties.get(WAIT) != "false":
         round_.admission.check_replicas()
     if PRIORITY in properties:

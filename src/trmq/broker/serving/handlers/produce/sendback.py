@@ -9,8 +9,8 @@ UNIQ_KEY, flags and born data; RETRY_TOPIC names the topic the message first cam
 A group's own retry policy sets the delay, unless the consumer asks for a level. Apache's broker leaves policies to its gRPC proxy.
 
 The answer waits for the flush and the slaves, as for a send. The consumer then commits past the message, so a lost copy would be a lost
-message. After a timeout the answer is an error, as with Apache, and the client sends a copy itself or keeps the message. If no slave is
-connected, the answer is SUCCESS with a remark, unlike Apache's: a second copy would not be replicated either.
+message. After a timeout the answer is an error, as with Apache, and the client sends a copy itself or keeps the message. A SYNC_MASTER
+whose slaves are away refuses the request. One that has never had a slave answers SUCCESS with a remark, unlike Apache's.
 
 The broker also checks the message's id, because after a failover another message may have its log offset. On a mismatch it refuses the
 request, and the consumer sends the message to the retry topic itself.
@@ -128,15 +128,15 @@ def _take_back(round_: Round, conn: Connection, command: Command, *, at_once: bo
     header = command.header(ConsumerSendMsgBack)
     can_go_elsewhere = _can_send_own_copy(broker, command)
     group = _allowed_group(broker, header, needs_write=can_go_elsewhere)
-    # A group without retry queues gets no retries.
-    if group.retry_queue_nums <= 0:
-        return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     if not can_go_elsewhere and _has_expired(opened, header):
         # The message has expired while the consumer had it. Without an answer, one that always fails would hold up its queue for ever.
         _warn(conn, "drops a failed message that retention has deleted", f"{header.origin_msg_id} of group {header.group}")
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     round_.admission.check_replicas()
-    _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
+    if not command.body:  # Go 2.1.0 attaches the message. After a refusal, it would keep it only in its memory.
+        round_.admission.check_slave_for_retry()
+    if group.retry_queue_nums > 0:
+        _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
     view = _record(opened, conn, command, header)
     message = decode_record(view)
     if at_once:
@@ -245,7 +245,7 @@ def _store_copy(
         return None if command.is_oneway else encode_response(command, ResponseCode.SUCCESS)
     times_max = opened.pops.retries.retries_max(header.group, header.max_reconsume_times, command.version)
     level = next_level(header.delay_level, message.reconsume_times, times_max)
-    if level is None:
+    if level is None or group.retry_queue_nums <= 0:  # Apache drops the message of a group without retry queues
         topic = dlq_topic(header.group)
         broker.topics.create(topic, DEAD_LETTER_QUEUES)
         queue_id = 0
@@ -276,7 +276,7 @@ class SendBackAnswer(Stored, gc=False, eq=False):
     """The answer to a message that was given back."""
 
     def late(self, code: int) -> bytes | None:
-        """An error after a timeout of flush or slaves. Without a slave it is SUCCESS: a second copy would not be replicated either."""
+        """An error after a timeout of flush or slaves. A master that may go on without a slave answers SUCCESS."""
         if self.answer is None:
             return None
         there = code == ResponseCode.SLAVE_NOT_AVAILABLE
