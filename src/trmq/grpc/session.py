@@ -39,7 +39,7 @@ from trmq.wire.codes import RequestCode
 from trmq.wire.frame import ANSWER_HEADER_BYTES_MAX, FRAME_BYTES_MAX
 from trmq.wire.headers.admin import GetSubscriptionGroupConfig
 from trmq.wire.headers.pull import UnregisterClient
-from trmq.wire.pop import LIMITS_ATTEMPTS, UNCONFIGURED
+from trmq.wire.pop import LIMITS_ATTEMPTS, ORDERS_FIFO
 
 from . import schema as pb
 from .access import Access, User
@@ -85,7 +85,7 @@ class KnownGroup(NamedTuple):
 
     config: SubscriptionGroupConfig
     fifo_config: SubscriptionGroupConfig
-    """The configuration in FIFO topics. It is orderly also if no operator has configured the group."""
+    """The configuration in FIFO topics. It is orderly unless an operator has chosen otherwise."""
     limits_attempts: bool
     fresh_until: float
 
@@ -332,7 +332,7 @@ class ClientSession:
             fields = GetSubscriptionGroupConfig(group)
             answer = yield from self.links.request_with_retry(caller, topic, broker, RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, fields)
             config = decode_body(answer.body, SubscriptionGroupConfig)
-            fifo_config = replace(config, consume_message_orderly=True) if UNCONFIGURED in answer.ext else config
+            fifo_config = replace(config, consume_message_orderly=True) if ORDERS_FIFO in answer.ext else config
             fresh_until = trio.current_time() + GROUP_FRESH_S
             known = self.shared.groups[broker, group] = KnownGroup(config, fifo_config, LIMITS_ATTEMPTS in answer.ext, fresh_until)
         self.limits_attempts[broker] = known.limits_attempts

@@ -311,7 +311,7 @@ async def test_mistakes_that_a_client_may_hide_are_logged_once(autojump_clock, s
     async with running(seed) as rig:
         client = rig.client()
         await rig.admin.create_topic("F", attributes={"message.type": "FIFO"})
-        await rig.admin.create_group("g")
+        await rig.admin.create_group("g", consumeMessageOrderly=False)
         for _ in range(2):
             with refused("TOPIC_NOT_FOUND"):
                 await client.call("QueryRoute", topic="typo")

@@ -22,20 +22,16 @@ async def started(rig, name, filters):
     return client, (await stream.read(pb.TelemetryCommand)).settings
 
 
-@pytest.mark.parametrize(
-    ("operator", "is_orderly"), [("does nothing", True), ("limits", True), ("pauses and resumes", True), ("creates and pauses", False)]
-)
-async def test_an_automatic_group_is_orderly_only_in_fifo_topics(autojump_clock, seed, operator, is_orderly):
+RETRIES, NO_ORDER = {"retryMaxTimes": 3}, {"consumeMessageOrderly": False}
+
+
+@pytest.mark.parametrize(("changes", "is_orderly"), [([], True), ([{}, RETRIES], True), ([NO_ORDER, RETRIES], False)])
+async def test_a_group_is_orderly_in_fifo_topics_unless_an_operator_has_chosen_otherwise(autojump_clock, seed, changes, is_orderly):
     async with running(seed) as rig:
         await rig.admin.create_topic("F", queues=1, attributes=FIFO)
         await rig.client("first").receive("T", "g", wait=0)
-        if operator == "limits":
-            await rig.admin.limit_group("g", 1000)
-        elif operator != "does nothing":
-            if operator == "creates and pauses":
-                await rig.admin.create_group("g")
-            await rig.admin.pause_group("g")
-            await rig.admin.resume_group("g")
+        for settings in changes:
+            await rig.admin.create_group("g", **settings)
         await trio.sleep(6)
         client, settings = await started(rig, "one", {"T": "*", "F": "*"})
         assert settings.subscription.fifo is is_orderly

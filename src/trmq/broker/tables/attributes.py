@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from trmq.errors import RemoteProtocolError
 from trmq.message import DLQ_PREFIX, PAUSED, PREPARED, RETRY_PREFIX, SENDS_STATE
-from trmq.wire import limits, lite, recall, retention
+from trmq.wire import limits, lite, pop, recall, retention
 from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 
@@ -47,6 +47,7 @@ GROUP_VALUES: dict[str, Values] = {
     "lite.sub.client.max.event.cnt": range(10, 1 << 63),  # no event is dropped here, whatever it says
     limits.CONSUME_RATE: limits.RATES,
     limits.PAUSED_UNTIL: limits.PAUSE_ENDS,
+    pop.FIFO_UNORDERED: BOOLEAN,
 }
 
 

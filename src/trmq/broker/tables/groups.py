@@ -16,7 +16,6 @@ from itertools import islice, takewhile
 from typing import Any, Self, cast
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from trmq.broker.base.version import next_version
 from trmq.runtime.pacing import Pace
@@ -25,7 +24,6 @@ from trmq.wire.bodies.group import SubscriptionGroupConfig, SubscriptionGroupWra
 from trmq.wire.bodies.route import DataVersion
 from trmq.wire.codes import RequestCode
 from trmq.wire.fastjson import Steps, run
-from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL
 from trmq.wire.names import BROKER_GROUPS, SYSTEM_GROUP_PREFIX, check_group
 
 from .table import WHOLE, Entry, Key, Table
@@ -39,11 +37,6 @@ LOOKS_MAX = 16
 
 def _has_defaults(config: SubscriptionGroupConfig) -> bool:
     return config == SubscriptionGroupConfig(group_name=config.group_name)
-
-
-def _has_only_limits(config: SubscriptionGroupConfig) -> bool:
-    """Whether the group has the default settings, apart from a pause or a rate limit."""
-    return config.attributes.keys() <= {CONSUME_RATE, PAUSED_UNTIL} and _has_defaults(replace(config, attributes={}))
 
 
 class _ShortGroupEntry(Entry, tag="group", frozen=True):
@@ -117,10 +110,7 @@ class GroupTable(Table):
         self._all_in_use = False
         """The last search found no group to remove. So the next one checks only `LOOKS_MAX` groups."""
         self.declared: dict[str, bool] = {}
-        """The groups that an operator has given the default settings, also while they are paused or limited.
-
-        A master of an earlier release cannot undo a declaration.
-        """
+        """The groups that have the default settings, but are not automatic. A master of an earlier release cannot undo a declaration."""
         self.idle_since: dict[str, tuple[int, int]] = {}
         """With idleGroupExpirySec: the log offset and the time (ms) at which a master first found each group unused.
 
@@ -168,10 +158,6 @@ class GroupTable(Table):
         """Whether the group can be removed without a loss, because its next request would create the same entry again."""
         return group in self._made and group not in self.forbidden and self._may_auto_create(group)
 
-    def is_unconfigured(self, group: str) -> bool:
-        """Whether the group was created automatically, and an operator has at most paused it or limited its rate."""
-        return group in self.table and group not in self.declared and _has_only_limits(self.table[group])
-
     def note_idle(self, group: str, since: tuple[int, int] | None) -> None:
         """Set the group's entry in `idle_since`. None removes the entry: the group is in use, or nothing is left of it."""
         if since == self.idle_since.get(group):
@@ -207,10 +193,10 @@ class GroupTable(Table):
         self.table[name] = config
         self._made.pop(name, None)
         self.declared.pop(name, None)
-        if _has_only_limits(config) and name not in BROKER_GROUPS:
+        if _has_defaults(config) and name not in BROKER_GROUPS:
             if declared:
                 self.declared[name] = True
-            elif not config.attributes:
+            else:
                 self._made[name] = None
         self._next(name)
 

@@ -76,7 +76,7 @@ def create_group(
     enabled
         Whether the group may consume at all. [new group: True]
     orderly
-        Whether gRPC consumers get each message group in order (consumeMessageOrderly). [new group: False]
+        Whether gRPC consumers get each message group in order (consumeMessageOrderly). [new group: in FIFO topics]
     lite_topics_of
         The group consumes the lite topics of this topic (lite.bind.topic). Implies --orderly.
     """

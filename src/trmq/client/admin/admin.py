@@ -43,6 +43,7 @@ from trmq.wire.headers.admin import ONLY_GROUP
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group, check_topic
+from trmq.wire.pop import ORDER_IS_CHOSEN
 from trmq.wire.retry_policy import listed_policy
 from trmq.wire.trace import FIELDS, TraceRecord, decode_trace
 
@@ -500,6 +501,7 @@ class Admin:
         if parent := (settings.get("attributes") or {}).get(f"+{BIND_TOPIC}"):
             settings["attributes"] = {**settings["attributes"], f"+{BIND_TOPIC}": full_name(self._instance.namespace, parent)}
         defaults = {**NEW_GROUP, "groupName": group}
+        fields = {ORDER_IS_CHOSEN: "true"} if "consumeMessageOrderly" in settings else {}
         masters = await self._masters_to_set(cluster, f"group {group}", partial(self._group_has, group, settings))
         if (need := _need_of_group(settings, retry_delays)) is not None:
             await self._instance.feature(Abilities).require(need, masters)
@@ -507,7 +509,7 @@ class Admin:
         async def write(address: str) -> None:
             before = await self._group_config(address, group) or defaults
             body = fastjson.dumps({**before, "attributes": {}, **settings}, quoted_keys=True)  # "attributes" lists only changes
-            await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
+            await self._instance.ask(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, fields, body)
 
         for address in masters:
             await self._groups.at_master(address, write)

@@ -36,7 +36,7 @@ from trmq.wire.headers.admin import (
 from trmq.wire.limits import CONSUME_RATE, PAUSED_UNTIL
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import check_group
-from trmq.wire.pop import LIMITS_ATTEMPTS, UNCONFIGURED
+from trmq.wire.pop import FIFO_UNORDERED, LIMITS_ATTEMPTS, ORDER_IS_CHOSEN, ORDERS_FIFO
 from trmq.wire.retry_policy import check_policy
 
 from .topic import QUEUES_MAX, names_to_delete, page
@@ -54,16 +54,17 @@ def update_group(round_: Round, conn: Connection, command: Command) -> HandlerSt
     broker = round_.broker
     _check_containers(command.body)
     asked = yield from decode_in_steps(command.body, SubscriptionGroupConfig)
-    sets_limit = any(name.lstrip("+-") in (CONSUME_RATE, PAUSED_UNTIL) for name in asked.attributes)
-    # A pause or a limit declares no automatic group, which would end its order in FIFO topics.
-    stays_automatic = sets_limit and broker.groups.is_unconfigured(asked.group_name)
-    broker.groups.update(_checked(broker, conn, command, asked), declared=not stays_automatic)
+    if ORDER_IS_CHOSEN in command.ext:
+        choice = {f"-{FIFO_UNORDERED}": ""} if asked.consume_message_orderly else {f"+{FIFO_UNORDERED}": "true"}
+        asked = msgspec.structs.replace(asked, attributes=asked.attributes | choice)
+    broker.groups.update(_checked(broker, conn, command, asked))
 
     async def when_safe() -> bytes:
         """Answer when the change is durable. An operator who has paused a group relies on it, also if the master fails a moment later."""
         copies = await round_.changes.confirmed(GROUPS_PATH, broker.config.slave_timeout / 1000)
         return encode_response(command, ResponseCode.SUCCESS, remark=copies.warning)
 
+    sets_limit = any(name.lstrip("+-") in (CONSUME_RATE, PAUSED_UNTIL) for name in asked.attributes)
     return Job(when_safe) if sets_limit else encode_response(command, ResponseCode.SUCCESS)
 
 
@@ -245,7 +246,9 @@ def group_config(round_: Round, conn: Connection, command: Command) -> Answer:
     config = round_.broker.groups.find(group)
     if config is None:
         raise RemoteProtocolError(f"No group in this broker. group: {group}", ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST)
-    fields = {LIMITS_ATTEMPTS: "true"} | ({UNCONFIGURED: "true"} if round_.broker.groups.is_unconfigured(group) else {})
+    fields = {LIMITS_ATTEMPTS: "true"}
+    if config.attributes.get(FIFO_UNORDERED) != "true":
+        fields[ORDERS_FIFO] = "true"
     return encode_response(command, ResponseCode.SUCCESS, fields, body=encode_body(config))
 
 
