@@ -236,11 +236,12 @@ def nothing_for_a_bad_filter(history: History) -> Witnesses:
     "P-FIL-4",
     "No consumer passes over a message that another consumer of its consumer group wants, by pull or by pop. So if, from a message's send "
     "on, the group always has a consumer whose filter selects that message, such a consumer receives it, at the latest 180 s after all "
-    "consumers have the same filter and the faults have ended. This also holds across a restart or a failover of the broker, and if "
-    "that consumer is away for up to 15 s while the others run. Exception: a consumer counts only from the moment at which its heartbeat "
-    "has reached the master. Exception: after a restart or a failover, the broker knows only the filters that have differed before; in "
-    "a group that agreed until then, each consumer counts again from its next heartbeat. Exception: the promise does not apply to a "
-    "message that faults have destroyed (P-LOSS-1), or that compaction or an operator has deleted or skipped.",
+    "consumers have the same filter and the faults have ended. This also holds across a restart or a failover of the broker, and if that "
+    "consumer is away for up to 15 s while the others run. Exception: if the consumer that has started last leaves, and no other starts, "
+    "the group waits up to 10 minutes for it, and later messages may be late by that time. Exception: a consumer counts only from the "
+    "moment at which its heartbeat has reached the master. Exception: after a restart or a failover, the broker knows only the filters "
+    "that have differed before; in a group that agreed until then, each consumer counts again from its next heartbeat. Exception: the "
+    "promise does not apply to a message that faults have destroyed (P-LOSS-1), or that compaction or an operator has deleted or skipped.",
     source=SQL,
     kind="eventually",
     mutants=("a_pull_skips_anothers_message", "a_pop_finishes_anothers_message", "no_claim_lingers", "a_new_master_inherits_no_claim"),

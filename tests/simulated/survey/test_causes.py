@@ -121,7 +121,7 @@ async def test_a_waiting_queue_is_explained_also_while_the_other_member_restarts
         await trio.sleep(5)
         (finding,) = (await group_view(mq, "g"))["findings"]
         assert (finding["stuck"], finding["values"]["absent"]) == (False, ["T (refunded)"])
-        await trio.sleep(60)
+        await trio.sleep(360)
         assert await causes(mq) == {}
 
 

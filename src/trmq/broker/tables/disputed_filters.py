@@ -22,10 +22,14 @@ ENTRIES_MAX = 2_000
 
 
 class StoredFilter(NamedTuple):
-    """A filter by these tags, or by this SQL92 expression. With neither, it selects all messages."""
+    """A filter by these tags, or by this SQL92 expression. With neither, it selects all messages.
+
+    `is_newest`: the member that has started last has it.
+    """
 
     tags: tuple[str, ...]
     sql: str
+    is_newest: bool = False
 
 
 class DisputeEntry(Entry, tag="dispute", frozen=True):

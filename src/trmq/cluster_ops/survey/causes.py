@@ -303,8 +303,8 @@ def _different_subscriptions(group: Group, standing: list[Place]) -> Iterator[Fi
     elif waiting:
         absent = sorted({f"{place.topic.topic} ({text})" for place in waiting for text in place.topic.absent_filters})[:NAMED_MAX]
         if absent:
-            text = f"A consumer with another filter was in the group a moment ago, and may be restarting: {', '.join(absent)}.{waits}"
-            remedy = "Wait: the group goes on without that consumer within a minute."
+            text = f"A consumer with another filter has left the group, and may be restarting: {', '.join(absent)}.{waits}"
+            remedy = "Wait: the group goes on without that consumer within ten minutes. To end the wait sooner, restart another consumer."
         else:
             text = f"A reader of the group has another filter than its consumers, and may skip none of their messages.{waits}"
             remedy = "Give that reader a group of its own."

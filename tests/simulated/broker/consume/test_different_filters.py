@@ -103,6 +103,7 @@ async def test_a_held_pull_waits_quietly_until_the_other_members_claim_has_ended
         nursery.start_soon(hold)  # the kernel holds it, because the group agrees so far
         await trio.sleep(1)
         wide = await member(lab, "wide", BOTH)
+        await member(lab, "rolled back", "paid")
         await send(narrow, "other", "refunded", "paid")
         await trio.sleep(5)
         if parting == "closes":
@@ -117,6 +118,67 @@ async def test_a_held_pull_waits_quietly_until_the_other_members_claim_has_ended
             assert answers == []
         await trio.sleep(2)
         assert answers == [(["paid"], 4)]
+
+
+async def passes_after_s(client: Client) -> float:
+    """How long this member, which wants "paid", waits before the queue's first message."""
+    began = trio.current_time()
+    while await pull(client, "paid") == ([], 0):
+        await client.heartbeat("g", {"T": "paid"})
+        await trio.sleep(5)
+    return trio.current_time() - began
+
+
+@pytest.mark.parametrize(
+    ("then", "waits_s"), [("nothing", 300), ("it was killed", 600), ("an old member reconnects", 300), ("an old member starts", 35)]
+)
+async def test_the_newest_filter_counts_for_minutes_unless_a_rollback_replaces_it(autojump_clock, then, waits_s):
+    async with running() as lab:
+        old = await member(lab, "old", "paid")
+        new = await member(lab, "new", BOTH)
+        await send(old, "refunded", "paid")
+        if then == "it was killed":
+            new.conn.close_soon("killed")
+        else:
+            await close(new)
+        if then.startswith("an old member"):
+            old.conn.close_soon("lost")
+            old = await member(lab, "old" if then.endswith("reconnects") else "another", "paid")
+        assert waits_s - 1 <= await passes_after_s(old) <= waits_s + 6
+
+
+async def test_a_finished_rollout_does_not_wait_long_for_the_old_filter(autojump_clock):
+    async with running() as lab:
+        old = await member(lab, "old", BOTH)
+        new = await member(lab, "new", "paid")
+        await send(old, "refunded", "paid")
+        await close(old)
+        assert await passes_after_s(new) <= 26
+
+
+@pytest.mark.parametrize(("first", "last", "waits_s"), [("paid", BOTH, 645), (BOTH, "paid", 45)])
+async def test_a_restarted_broker_knows_which_filter_is_the_newest(autojump_clock, first, last, waits_s):
+    world = World(1)
+    async with running(world) as lab:
+        await member(lab, "first", first)
+        await send(await member(lab, "last", last), "refunded", "paid")
+    async with running(world) as lab:
+        assert waits_s - 1 <= await passes_after_s(await member(lab, "narrow", "paid")) <= waits_s + 7
+
+
+async def test_a_rollout_that_begins_at_a_new_master_loses_nothing_to_a_member_that_it_has_not_heard(autojump_clock):
+    async def hold() -> None:
+        answers.append(await pull(old, None, sys_flag=PULL_SUSPEND))
+
+    answers = []
+    async with running() as lab, trio.open_nursery() as nursery:
+        await send(await member(lab, "new", BOTH), "paid", "refunded", "paid")
+        old = await lab.client("old")
+        nursery.start_soon(hold)
+        await trio.sleep(2)
+        await old.heartbeat("g", {"T": "paid"})
+        await trio.sleep(0.1)
+        assert answers == [(["paid"], 1)]
 
 
 async def test_a_held_pull_ends_at_its_deadline_before_the_message(autojump_clock):
@@ -207,14 +269,14 @@ async def test_a_short_heartbeat_gives_a_new_connection_the_filter_of_its_finger
 async def test_a_restarted_broker_waits_for_the_members_that_it_has_not_heard_yet(autojump_clock):
     world = World(1)
     async with running(world) as lab:
-        await send(await member(lab, "old", "paid"), "paid")
-        await send(await member(lab, "new", BOTH), "refunded", "paid")
+        await send(await member(lab, "old", BOTH), "paid")
+        await send(await member(lab, "new", "paid"), "refunded", "paid")
     async with running(world) as lab:
-        old = await member(lab, "old", "paid")
+        new = await member(lab, "new", "paid")
         await trio.sleep(35)
-        assert await pull(old, "paid") == (["paid"], 1)
+        assert await pull(new, "paid") == (["paid"], 1)
         await trio.sleep(12)
-        assert await pull(old, "paid", 1) == (["paid"], 3)
+        assert await pull(new, "paid", 1) == (["paid"], 3)
         assert lab.broker.disputed_filters.table == {}
 
 
@@ -305,6 +367,7 @@ async def test_messages_that_were_left_are_finished_when_nobody_wants_them_any_m
         billing, refunds = await poppers(lab)
         await send(billing, *["refunded"] * 100)
         assert await pop(billing, exp="paid") == []
+        await member(lab, "more billing", "paid", kind="CONSUME_POP")
         await close(refunds)
         assert await pop(billing, exp="paid", pollTime=25_000) == []
         assert lab.broker.offsets.query("g", "T", 0) == 100

@@ -3,7 +3,9 @@
 A group's *claims* on a topic are the interests that a reader must respect (`contest`). They have three sources:
 
 * The present members, by their heartbeats.
-* A member that has left during a dispute. Its claim *lingers* for a short time, because it may be restarting.
+* A member that has left during a dispute. Its claim *lingers*, because it may be restarting. The *newest* claim, that of the process
+  that has started last, is the goal of the rollout, so it lingers for minutes. The others linger for seconds. A rollback starts a process
+  with the former filter, and so makes that the newest.
 * The table `disputed_filters`, which a master writes. Its claims count at a slave that follows a master, and at any broker until each
   living member has had the time for a heartbeat.
 
@@ -38,6 +40,8 @@ logger = logging.getLogger("trmq.broker")
 
 LINGER_S = {Parting.CLOSED: 20.0, Parting.LOST: client_times.NEXT_HEARTBEAT_S}
 """How long a claim lingers. A member that has only lost its connection returns with its next heartbeat."""
+NEWEST_LINGER_S = {Parting.CLOSED: 300.0, Parting.LOST: 600.0}
+"""The same for the newest claim. Kubernetes pauses for up to 5 minutes before it starts a crashed process again."""
 INHERITED_S = client_times.NEXT_HEARTBEAT_S + 10
 """How long the table's claims count without a master to follow. The addition is for the start of a round, and for the clients' routes."""
 LOOK_S = 1.0
@@ -51,6 +55,8 @@ WARN_AFTER_S = 300.0
 KEPT_CHARS_MAX = 1024
 KEPT_A_TOPIC_MAX = 8
 KEPT_TOPICS_MAX = 20_000
+CLIENTS_MAX = 10_000
+"""The most clients of one group that are remembered during its dispute."""
 
 
 @attrs.define
@@ -71,6 +77,7 @@ class _Topic:
     lingering: dict[Interest, float] = attrs.Factory(dict)
     """The end of each lingering claim."""
     inherited: frozenset[Interest] = frozenset()
+    newest: Interest | None = None
     waits: dict[int, Wait] = attrs.Factory(dict)
     """By queue id."""
 
@@ -89,12 +96,19 @@ class Disputes:
         """By group and topic. No value is empty."""
         self._timed: dict[tuple[str, str], _Topic] = {}
         """Those that have lingering or inherited claims, or nothing but waits."""
+        self._known_clients: dict[str, dict[str, int]] = {}
+        """For each group with a dispute: client id -> the key of its last variant. Such a client only reconnects; it does not start."""
+        self.awaits_members = False
+        """This master is so new that a living member may not have sent it a heartbeat."""
+        self._unannounced: set[str] = set()
+        """During that time: the groups for which such a member has pulled without naming its filter."""
         self._is_master = False
         self._inherited_until = -inf
         self._to_wake: set[str] = set()
         """The topics whose held pulls and pops must look again."""
         self._work = Signal()
         clients.on_variant = self._variant_changed
+        clients.on_member = self._member_joined
         table.on_copied = self._inherit
 
     # --- for readers
@@ -102,7 +116,7 @@ class Disputes:
     def concerns(self, group: str) -> bool:
         """Whether members of the group differ in anything, or have differed a short time ago."""
         online = self._clients.consumers.get(group)
-        return group in self._groups or (online is not None and online.differs)
+        return group in self._groups or group in self._unannounced or (online is not None and online.differs)
 
     def is_disputed(self, group: str, topic: str) -> bool:
         known = self._find(group, topic)
@@ -120,8 +134,16 @@ class Disputes:
             claims = known.claims
             return Contest(own, claims if own is None or own in claims.interests else Claims([own, *claims.interests]))
         present = self._present(group, topic)
+        if own is None:  # the members that this master has heard may be the first ones of a rollout
+            return Contest(None, Claims(present)) if present and group in self._unannounced else None
         # The reader is no member, or its heartbeat with a new filter is on the way.
-        return Contest(own, Claims([own, *present])) if present and own is not None and own not in present else None
+        return Contest(own, Claims([own, *present])) if present and own not in present else None
+
+    def note_unannounced(self, group: str) -> None:
+        """Note a pull without a filter from a connection without a heartbeat. Call it only while `awaits_members`."""
+        if group not in self._unannounced:
+            self._unannounced.add(group)
+            self._clients.changes += 1
 
     def retry_contest(self, group: str, variant: Variant) -> RetryContest:
         """How a member with these subscriptions must read the group's retry topic."""
@@ -205,17 +227,42 @@ class Disputes:
         for topic, interest in variant.claims.items():
             is_gone = interest not in self._present(group, topic)
             if parting in LINGER_S and is_gone and self.is_disputed(group, topic) and len(self._timed) < KEPT_TOPICS_MAX:
-                lingering = self._topic(group, topic).lingering
-                kept = _kept(interest) if len(lingering) < KEPT_A_TOPIC_MAX else EVERYTHING
-                lingering[kept] = max(lingering.get(kept, -inf), trio.current_time() + LINGER_S[parting])
+                known = self._topic(group, topic)
+                kept = _kept(interest) if len(known.lingering) < KEPT_A_TOPIC_MAX else EVERYTHING
+                is_newest = self._is_master and known.newest == _kept(interest)
+                linger_s = NEWEST_LINGER_S[parting] if is_newest else LINGER_S[parting]
+                known.lingering[kept] = max(known.lingering.get(kept, -inf), trio.current_time() + linger_s)
             self._refresh(group, topic)
         self._refresh(group, retry_topic(group))
+
+    def _member_joined(self, group: str, client_id: str, variant: Variant) -> None:
+        """Make a member's claims the newest, if its process has just started, or has changed its filter."""
+        if group not in self._groups:
+            return
+        if group not in self._known_clients:
+            others = (one for one in self._clients.consumers[group].members.values() if one.client_id != client_id)
+            self._known_clients[group] = {one.client_id: one.variant.key for one in others if one.variant is not None}
+        known_clients = self._known_clients[group]
+        if known_clients.get(client_id) == variant.key:
+            return
+        if len(known_clients) < CLIENTS_MAX:
+            known_clients[client_id] = variant.key
+        for topic, interest in variant.claims.items():
+            known = self._find(group, topic)
+            # A new master hears the running members one by one. That is no start.
+            if known is not None and known.newest != _kept(interest) and _kept(interest) not in known.inherited:
+                known.newest = _kept(interest)
+                latest = trio.current_time() + max(LINGER_S.values(), default=0)
+                known.lingering = {one: min(end, latest) for one, end in known.lingering.items()}
+                self._refresh(group, topic)
 
     def _inherit(self, name: str) -> None:
         """Let the claims of one entry of the table count, in place of those of its former value."""
         topic, _, group = name.rpartition("@")
         filters = self._table.table.get(name, ()) if trio.current_time() < self._inherited_until else ()
-        self._topic(group, topic).inherited = frozenset(Interest(frozenset(one.tags), one.sql) for one in filters)
+        known = self._topic(group, topic)
+        known.inherited = frozenset(map(_interest_of, filters))
+        known.newest = next((_interest_of(one) for one in filters if one.is_newest), None)
         self._refresh(group, topic)
 
     def _refresh(self, group: str, topic: str) -> None:
@@ -238,19 +285,21 @@ class Disputes:
             if not is_disputed:
                 self._forget(group, topic)
         if self._is_master:
-            self._table.put(f"{topic}@{group}", _stored(interests) if is_disputed else ())
+            self._table.put(f"{topic}@{group}", _stored(interests, known.newest) if is_disputed else ())
         self._work.set()
 
     def _forget(self, group: str, topic: str) -> None:
         del self._groups[group][topic]
         if not self._groups[group]:
             del self._groups[group]
+            self._known_clients.pop(group, None)
 
     # --- time
 
     def begin_round(self, *, is_master: bool) -> None:
         """Let the table's claims count for a while, because this broker may not have heard all members."""
-        self._is_master = is_master
+        self._is_master = self.awaits_members = is_master
+        self._unannounced.clear()
         self._inherited_until = trio.current_time() + INHERITED_S
         for name in list(self._table.table):
             self._inherit(name)
@@ -263,19 +312,27 @@ class Disputes:
                 self._inherited_until = trio.current_time() + INHERITED_S
                 async for name in paced(list(self._table.table) if has_ended else ()):
                     self._inherit(name)
+            if self.awaits_members and trio.current_time() >= self._inherited_until:
+                self.awaits_members = False
+                if self._unannounced:
+                    self._unannounced.clear()
+                    self._clients.changes += 1
             async for (group, topic), known in paced(list(self._timed.items())):
                 self._expire(group, topic, known)
             topics = self._to_wake
             self._to_wake = set()
             async for key in paced(self._holds.holds.queues_of(topics) if topics else ()):
                 self._holds.look_again(key)
-            with trio.move_on_after(LOOK_S if self._timed or (self._table.table and not self._is_master) else inf):
+            pause_s = LOOK_S if self._timed or (self._table.table and not self._is_master) else inf
+            with trio.move_on_at(min(trio.current_time() + pause_s, self._inherited_until if self.awaits_members else inf)):
                 await self._work.wait()
 
     def _expire(self, group: str, topic: str, known: _Topic) -> None:
         now = trio.current_time()
         lingering = {interest: end for interest, end in known.lingering.items() if now < end}
         inherited = known.inherited if now < self._inherited_until else frozenset()
+        if self._is_master and known.newest is not None and known.newest in known.inherited - inherited:
+            lingering.setdefault(known.newest, now + NEWEST_LINGER_S[Parting.LOST])  # `_refresh` drops it if a member has it
         is_unused = known.claims is None and all(wait.seen + WAIT_FRESH_S <= now for wait in known.waits.values())
         if is_unused or (lingering, inherited) != (known.lingering, known.inherited):
             known.lingering = lingering
@@ -289,6 +346,10 @@ def _kept(interest: Interest) -> Interest:
     return interest if is_small else EVERYTHING
 
 
-def _stored(interests: Collection[Interest]) -> tuple[StoredFilter, ...]:
+def _stored(interests: Collection[Interest], newest: Interest | None) -> tuple[StoredFilter, ...]:
     kept: Iterable[Interest] = set(map(_kept, interests)) if len(interests) <= KEPT_A_TOPIC_MAX else [EVERYTHING]
-    return tuple(sorted(StoredFilter(tuple(sorted(one.tags)), one.sql) for one in kept))
+    return tuple(sorted(StoredFilter(tuple(sorted(one.tags)), one.sql, one == newest) for one in kept))
+
+
+def _interest_of(stored: StoredFilter) -> Interest:
+    return Interest(frozenset(stored.tags), stored.sql)

@@ -304,6 +304,8 @@ class Clients(Generic[C]):
         self.consumers: dict[str, ConsumerGroup[C]] = {}
         self.on_producer: Callable[[], None] = lambda: None
         """Called when a client has announced a producer group."""
+        self.on_member: Callable[[str, str, Variant], None] = lambda group, client_id, variant: None
+        """Called when a member has got its first variant or another one, after the calls of `on_variant`."""
         self.on_variant: Callable[[str, Variant, Parting | None], None] = lambda group, variant, parting: None
         """Called when a variant of a group has got its first member, or has lost its last one by that parting."""
         self.conflicts = Conflicts()
@@ -451,6 +453,8 @@ class Clients(Generic[C]):
             self._variants_changed(group, member.variant, None)
         if former is not None and not former.members:
             self._variants_changed(group, former, parting)
+        if member.variant is not None and member.variant is not former:
+            self.on_member(group.name, member.client_id, member.variant)
 
     def _variants_changed(self, group: ConsumerGroup[C], variant: Variant, parting: Parting | None) -> None:
         self.changes += 1

@@ -334,6 +334,8 @@ def check(opened: OpenStore, header: PullMessage, conn: Connection | None = None
         raise switched_off(subscription.kind)
     if conn is None or header.own_place:
         return subscription
+    if broker.disputes.awaits_members and not header.sys_flag & PULL_SUBSCRIPTION and (known is None or conn not in known.members):
+        broker.disputes.note_unannounced(group)
     # The usual pull comes from a member of a group that agrees.
     if not broker.disputes.concerns(group) and (known is None or subscription.interest in known.variants.claims(topic)):
         return subscription
