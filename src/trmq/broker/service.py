@@ -186,7 +186,7 @@ class Broker(BrokerProcess, ReleasedBroker):
         self, opened: LoadedStore, nursery: trio.Nursery, remoting: RemotingClient, new_role: Callable[[Round], Role]
     ) -> Round:
         """Make the next round, and put it in the place of the former one."""
-        round_ = Round(opened, nursery, remoting, new_role, former=self.latest_round.value)
+        round_ = Round(opened, nursery, remoting, new_role)
         self.latest_round.value = round_
         self.begin_round()
         return round_

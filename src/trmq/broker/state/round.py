@@ -108,12 +108,10 @@ class Round:
     """By request code. The role may replace them; see `use_handlers`."""
     accepts_sends: bool
 
-    def __init__(
-        self, opened: LoadedStore, nursery: trio.Nursery, remoting: RemotingClient, new_role: Callable[[Round], Role], former: Round | None
-    ) -> None:
+    def __init__(self, opened: LoadedStore, nursery: trio.Nursery, remoting: RemotingClient, new_role: Callable[[Round], Role]) -> None:
         """Make the parts for the role that the configuration has now, and tell the longer-lived parts that a round begins.
 
-        `new_role` gets this round when it has all members that are listed before `role`. `former` is the broker's previous round, if any.
+        `new_role` gets this round when it has all members that are listed before `role`.
         """
         broker = opened.broker
         config = broker.config
@@ -123,9 +121,7 @@ class Round:
         self.opened = opened
         self.nursery = nursery
         self.remoting = remoting
-        # If another broker of the group may grant queue locks, those in memory are dropped: a master reads the valid ones from its log.
-        is_in_group = broker.is_slave or config.elects or opened.group_file.known.slaves > 0
-        self.locks = QueueLocks() if former is None or is_in_group else former.locks
+        self.locks = QueueLocks()  # a master reads the valid ones from its log
         self.replication = Replication(config, opened.store, broker.holds, self._recount, rule)
         self.first_copies = FirstCopies(opened.store, nursery.start_soon, config.client_send_timeout_s)
         self.start_times = StartTimes(

@@ -1,8 +1,8 @@
 """Queue locks for orderly consumers: one client of a group consumes a queue at a time. No I/O; times are ms of a monotonic clock.
 
 A lock expires 60 s after it was last taken (`QUEUE_LOCK_MS`). Its holder refreshes it every 20 s, or unlocks it. Any client may take an
-expired lock. Each group has its own locks. A master with slaves writes them into the log (`log.lock_journal`). A lone broker
-forgets them at a restart, as Apache RocketMQ does. Expired locks are removed when the table grows. At `LOCKS_MAX`, no new lock is granted.
+expired lock. Each group has its own locks. A master writes them into the log (`log.lock_journal`), while Apache's forgets them at a
+restart. Expired locks are removed when the table grows. At `LOCKS_MAX`, no new lock is granted.
 
 Source: ref:client#6; `RebalanceLockManager`.
 """
@@ -143,11 +143,11 @@ class QueueLocks:
         held = self.held(group, queue, now_ms)
         return None if held is None else (held.client_id, held.taken_ms + self.lease_ms - now_ms)
 
-    def any_held(self, group: str, now_ms: int) -> bool:
-        """Whether this master has granted the group a lock that still holds, which shows that it consumes in order."""
+    def any_held(self, group: str, now_ms: int, *, also_inherited: bool = False) -> bool:
+        """Whether the group has a lock that still holds, which shows that it consumes in order. An inherited one shows that less surely."""
         table = self._groups.get(group)
         newest = None if table is None else table[next(reversed(table))]
-        return newest is not None and not newest.is_inherited and not self._expired(newest, now_ms)
+        return newest is not None and (also_inherited or not newest.is_inherited) and not self._expired(newest, now_ms)
 
     def _expired(self, held: QueueLock, now_ms: int) -> bool:
         return now_ms - held.taken_ms > self.lease_ms

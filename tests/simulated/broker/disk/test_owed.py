@@ -22,7 +22,7 @@ from trmq.wire.bodies import decode_body
 from trmq.wire.bodies.route import KVTable
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.codes import ResponseCode
-from trmq.wire.command import Command
+from trmq.wire.command import Command, encode_request
 from trmq.wire.headers.pull import QueryConsumerOffset, QueryMessage
 from trmq.wire.headers.send import ConsumerSendMsgBack
 
@@ -300,6 +300,18 @@ async def test_old_remains_outlast_ten_fillings_of_the_disk_and_a_power_cut(auto
         await trio.sleep(7200)
         assert await read_all(await lab.client(), "%RETRY%g") == [b"unread", b"retry"]
     assert check_store(world.host("broker").next_disk).findings == []
+
+
+async def test_gos_consumer_gets_a_retry_of_a_carried_message(autojump_clock):
+    async with running(**SMALL) as lab:
+        client = await small_disk(lab)
+        unread, _ = await leave_remains(client)
+        await busy_day(client, 2 * DISK_BYTES // FILE_BYTES)
+        assert lab.broker.store.min_phy > log_offset(unread)
+        header = ConsumerSendMsgBack(log_offset(unread), "g", 1, None, "T", False, 16)
+        client.conn.post(encode_request(Code.CONSUMER_SEND_MSG_BACK, 0, header, language="GO"))
+        await trio.sleep(3)
+        assert await read_all(client, "%RETRY%g") == [b"unread"]
 
 
 async def test_finished_remains_are_dropped(autojump_clock):

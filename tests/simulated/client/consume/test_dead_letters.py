@@ -152,7 +152,7 @@ async def test_a_group_that_consumes_in_order_is_not_sent_what_would_die_at_once
 async def test_a_copy_that_dies_at_once_is_a_failure(autojump_clock: trio.testing.MockClock, monkeypatch: Any) -> None:
     async with running() as lab, lab.connect() as mq:
         await bury(mq, 1)
-        monkeypatch.setattr(type(lab.brokers["a"].round.locks), "any_held", lambda *args: True)
+        monkeypatch.setattr(type(lab.brokers["a"].round.locks), "any_held", lambda *args, **options: True)
         assert await outcomes(mq) == [Outcome.FAILED]
 
 

@@ -56,16 +56,17 @@ class MasterChanges(Changes):
         self._store = parts.service.store
         self._replication = parts.replication
         self._leadership = leadership
+        self._may_write = False
         self.writer = ChangeWriter(topic, parts.service, parts.batcher, leadership, parts.tables, parts.deleted)
         self.journal = lock_journal.LockJournal(topic, parts.service, parts.batcher, leadership, parts.locks)
         self.notices = SlaveNotices(self._store, parts.replication, self._recorded_below)
 
     async def start(self, nursery: trio.Nursery, *, is_in_group: bool, may_write: bool = True) -> None:
-        """Start the round's tasks. A broker that never had a slave writes nothing until `slave_joined` is called."""
+        """Start the round's tasks. A broker that never had a slave writes only its locks until `slave_joined` is called."""
+        self._may_write = may_write
         if may_write:
             await nursery.start(self.writer.run, is_in_group)
-        if is_in_group:
-            await self.journal.take_over()
+        await self.journal.take_over()
         nursery.start_soon(self.journal.run)
         nursery.start_soon(self.notices.run)
 
@@ -85,7 +86,7 @@ class MasterChanges(Changes):
 
     @property
     def records_locks(self) -> bool:
-        return self.writer.has_begun
+        return self._may_write
 
     async def locks_released(self, group: str, client: str, queues: list[MessageQueue]) -> None:
         """Record that the client has released these locks.

@@ -199,6 +199,25 @@ def _young(opened: OpenStore, topic: str, queue_id: int) -> bool:
     return first is not None and opened.store.max_phy - first[0] <= YOUNG_BYTES
 
 
+def keep_chosen_start(opened: OpenStore, conn: Connection, header: PullMessage) -> None:
+    """Store the offset of a pull consumer's first pull in a queue in which `_start` may have let it choose.
+
+    Java's pull consumers commit nothing before they have got a message. After a restart they would choose the queue's end again, and skip
+    what has arrived meanwhile.
+    """
+    broker = opened.broker
+    group = header.consumer_group
+    topic = header.topic
+    known = broker.clients.consumers.get(group)
+    if known is None or known.consume_type != "CONSUME_ACTIVELY" or known.broadcasting or conn not in known.members:
+        return
+    if broker.is_slave or header.own_place or broker.offsets.since_ms(group, topic) is None:
+        return
+    queue = opened.store.queue(topic, header.queue_id)
+    if queue is not None and queue.min_offset <= header.queue_offset <= queue.max_offset and not _young(opened, topic, header.queue_id):
+        broker.offsets.commit(group, topic, header.queue_id, header.queue_offset)
+
+
 def finished_by(opened: OpenStore, header: PullMessage) -> int | None:
     """Return the offset below which the consumer of this pull has handled all messages.
 

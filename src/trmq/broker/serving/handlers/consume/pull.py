@@ -61,7 +61,7 @@ from trmq.wire.hand_over import OWN_LANGUAGE
 from trmq.wire.headers.pull import OFFSET_RESET, OTHER_HISTORY, PULL_COMMIT_OFFSET, PULL_LITE, PULL_SUBSCRIPTION, PULL_SUSPEND, PullMessage
 from trmq.wire.names import retry_topic
 
-from .offset import finished_by
+from .offset import finished_by, keep_chosen_start
 from .static_pull import PartPull, check_end, pull_older
 
 TRAIL_NEEDED = "SHOW_WHAT_WAS_READ"
@@ -202,6 +202,8 @@ def _pull(round_: Round, conn: Connection, command: Command, header: PullMessage
             return _rewind(opened, conn, command, header, subscription, verdict.offset)
         if isinstance(verdict, AskMaster) and (redirect := _send_to_master(round_, command, header)) is not None:
             return redirect
+    if not header.sys_flag & PULL_COMMIT_OFFSET and broker.offsets.query(header.consumer_group, header.topic, header.queue_id) is None:
+        keep_chosen_start(opened, conn, header)
     throttle = broker.throttles.get(header.consumer_group) if broker.throttles.table else None
     try:
         if throttle is None:

@@ -671,8 +671,10 @@ def dead_letter(
     # The limit in the request wins over that of the group, unless the client's version is old.
     times_max = round_.opened.pops.retries.retries_max(group, header.max_reconsume_times, command.version)
     # The count already includes the retry that this send asks for.
-    has_retries_left = (header.reconsume_times or 0) <= times_max
-    if has_retries_left and not round_.locks.any_held(group, broker.clock_ms()):
+    times = header.reconsume_times or 0
+    # Java 4's orderly consumer gives up with the limit itself, and may not have renewed its lock at this new master yet.
+    is_orderly = round_.locks.any_held(group, broker.clock_ms(), also_inherited=times == times_max)
+    if times <= times_max and not is_orderly:
         return topic, queue_id
     dead = DLQ_PREFIX + group
     broker.topics.create(dead, 1)

@@ -150,9 +150,13 @@ def _take_back(round_: Round, conn: Connection, command: Command, *, at_once: bo
 def _has_expired(opened: OpenStore, header: ConsumerSendMsgBack) -> bool:
     """Whether retention has deleted the message.
 
-    A compaction topic's message does not count. It stays in a snapshot, and consumers get it with its first log offset.
+    A message that was carried forward does not count, nor does that of a compaction topic, which stays in a snapshot. Consumers get both
+    with their first log offsets.
     """
-    return 0 <= header.offset < opened.store.min_phy and not is_compacted(opened.broker.topics.get(header.origin_topic or ""))
+    store = opened.store
+    if not 0 <= header.offset < store.min_phy or is_compacted(opened.broker.topics.get(header.origin_topic or "")):
+        return False
+    return read_nowait(store.disk, lambda: store.record(header.offset)) is None
 
 
 def pass_on(round_: Round, conn: Connection, command: Command, master: str) -> HandlerSteps:
