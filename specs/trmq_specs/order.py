@@ -21,8 +21,8 @@ Apache RocketMQ 5.4.0, and on the description of Apache RocketMQ in ref:ha-seman
 - If an orderly consumer that holds a queue's lock could not renew the lock for 30 s, two consumers may handle messages of that queue at the
   same time.
 - If a master starts and its log lacks a queue's lock, two consumers may handle messages of that queue at the same time during the next 30
-  s. A queue's lock is what lets only one orderly consumer handle that queue. A master can lack the lock if it is a broker without slaves,
-  or a former slave that was behind. Apache's masters forget all locks, and give no lock to the next master.
+  s. A queue's lock is what lets only one orderly consumer handle that queue. A master can lack the lock if it could not write its log,
+  or is a former slave that was behind. Apache's masters forget all locks, and give no lock to the next master.
 - Orderly consumers may make no progress while their broker group has no master, or while an elected master cannot commit. Only a master
   grants the queue locks that these consumers need.
 """
@@ -128,7 +128,7 @@ class Turn:
 
 
 class Leases:
-    """Model: the last holder of each queue's lock, and the time of the grant. A broker forgets its locks when it restarts."""
+    """Model: the last holder of each queue's lock, and the time of the grant. A broker may forget its locks when it restarts."""
 
     def __init__(self) -> None:
         # (consumer group, broker group, queue) → the holder, and the time of its grant
