@@ -36,7 +36,7 @@ from .fields import FilledText
 from .logins import Logins
 from .password_check import Connect, PasswordCheck
 from .switches import Switches
-from .visitor_view import seen_by, topic_page
+from .visitor_view import group_page, seen_by, topic_page
 from .watcher import NO_BROKER_YET, Watcher
 
 logger = logging.getLogger("trmq.console")
@@ -183,9 +183,14 @@ class Api:
         return await self._fetched(view, request)
 
     async def _group(self, request: Request) -> object:
-        if not self._visible_names(request).shows_group(_name(request)):
+        names = self._visible_names(request)
+        if not names.shows_group(_name(request)):
             raise HTTPException(403, "your user has no permission on this consumer group")
-        return await self._fetched(views.group, request)
+
+        async def view(watcher: Watcher, name: str) -> object:
+            return group_page(names, name, await views.group(watcher, name))
+
+        return await self._fetched(view, request)
 
     async def _as_visitor(
         self, work: Callable[[Client, T], Awaitable[object]], kind: type[T], request: Request, lock: trio.Lock | None = None

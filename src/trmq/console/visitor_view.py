@@ -5,15 +5,24 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Set
+from typing import Any
 
+from trmq.message import DLQ_PREFIX
+from trmq.wire.retention import Holder
 from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
 from .views import View
 from .watcher import Watcher
 
 NAME = re.compile(r"[%|+\w-]+")
+PRODUCER_GROUP = re.compile(r"producer group '([^']*)'")
+SUBSCRIBED_TOPIC = re.compile(r"(?:^|, )([%|+\w-]+)")
+"""The topics in a list such as "orders, payments (paid || refunded)"."""
 SENTENCES = "problems", "warnings", "retention_warnings"
 """The lists of a broker group whose sentences may name a topic or a consumer group, such as one that keeps the disk full."""
+ABOUT_TOPICS = "topics", "findings", "queues", "members"
+"""The parts of a consumer group's row or page that name its topics."""
+MASK = "..."
 
 
 def seen_by(names: VisibleNames, watcher: Watcher) -> Watcher:
@@ -22,12 +31,12 @@ def seen_by(names: VisibleNames, watcher: Watcher) -> Watcher:
         return watcher
     narrowed = copy.copy(watcher)
     narrowed.topics = {topic: _with_visible_groups(names, row) for topic, row in watcher.topics.items() if names.shows_topic(topic)}
-    narrowed.groups = [row for row in watcher.groups if names.shows_group(row["group"])]
+    narrowed.groups = [group_page(names, row["group"], row) for row in watcher.groups if names.shows_group(row["group"])]
     hidden = {topic for topic in watcher.topics if topic not in narrowed.topics}
     hidden -= {group["broker"] for group in watcher.picture.groups}  # each broker group has a topic of its name
     hidden |= {row["group"] for row in watcher.groups if not names.shows_group(row["group"])}
     narrowed.picture = copy.copy(watcher.picture)
-    narrowed.picture.groups = [_without_names(hidden, group) for group in watcher.picture.groups]
+    narrowed.picture.groups = [_broker_group(names, hidden, group) for group in watcher.picture.groups]
     return narrowed
 
 
@@ -36,14 +45,49 @@ def topic_page(names: VisibleNames, page: View) -> View:
     return _with_visible_groups(names, page) | {"numbers": _with_visible_groups(names, page["numbers"])}
 
 
-def _without_names(hidden: Set[str], group: View) -> View:
-    """A broker group whose sentences have three dots in the place of each hidden name."""
+def group_page(names: VisibleNames, group: str, page: View) -> View:
+    """The page or the row of a consumer group, without the names of those of its topics that the visitor may not see."""
+    members = page["members"] if isinstance(page["members"], list) else []  # a row has only their number
+    lists = [page.get("topics"), *(member["subscriptions"] for member in members)]
+    topics = {topic for text in lists for topic in SUBSCRIBED_TOPIC.findall(text or "")}
+    hidden = {topic for topic in topics if topic != group and not names.shows_topic(topic)}
+    return page | {key: _masked(hidden, page[key]) for key in ABOUT_TOPICS if hidden and key in page}
+
+
+def _broker_group(names: VisibleNames, hidden: Set[str], group: View) -> View:
+    """A broker group whose sentences lack the `hidden` names of the tables, and those that no table has."""
 
     def masked(sentence: str) -> str:
-        return NAME.sub(lambda word: "..." if word[0] in hidden else word[0], sentence)
+        return str(_masked(hidden, _masked(_hidden_in(names, sentence), sentence)))
 
-    members = [member | {"problem": masked(member["problem"])} if member.get("problem") else member for member in group["members"]]
-    return group | {key: list(map(masked, group[key])) for key in SENTENCES if key in group} | {"members": members}
+    def with_sentences(holder: View) -> View:
+        return holder | {key: list(map(masked, holder[key])) for key in SENTENCES if key in holder}
+
+    def of_member(member: View) -> View:
+        damage = {"damage": member["damage"] | {"findings": []}} if "damage" in member else {}  # `problems` has their sentences
+        return member | damage | {"problem": masked(member.get("problem") or "")}
+
+    sites = {"sites": with_sentences(group["sites"])} if "sites" in group else {}
+    return with_sentences(group) | sites | {"members": list(map(of_member, group["members"]))}
+
+
+def _hidden_in(names: VisibleNames, sentence: str) -> set[str]:
+    """The hidden names that the sentence itself marks as names. The tables lack producer groups, and are empty after a start."""
+    groups = set(PRODUCER_GROUP.findall(sentence))
+    topics = set()
+    if (holder := Holder.named_in(sentence)) is not None:
+        topics.add(holder.topic)
+        groups.add(holder.topic.removeprefix(DLQ_PREFIX) if holder.topic.startswith(DLQ_PREFIX) else holder.group)
+    return {topic for topic in topics if not names.shows_topic(topic)} | {group for group in groups if not names.shows_group(group)}
+
+
+def _masked(hidden: Set[str], value: Any) -> Any:
+    """A text, or a list or a table of such values, with three dots in the place of each hidden name. A finding keeps its `cause`."""
+    if isinstance(value, str):
+        return NAME.sub(lambda word: MASK if word[0] in hidden else word[0], value)
+    if isinstance(value, dict):
+        return {key: one if key == "cause" else _masked(hidden, one) for key, one in value.items()}
+    return [_masked(hidden, one) for one in value] if isinstance(value, list) else value
 
 
 def _with_visible_groups(names: VisibleNames, row: View) -> View:

@@ -67,3 +67,27 @@ async def test_a_warning_about_the_disk_names_no_hidden_group(autojump_clock, mo
         (group,) = (await console.request("GET", "/api/overview", await console.log_in("root", "root-secret")))[1]["brokers"]
         assert "audit-acme" in group["retention_warnings"][0]
         assert "acme" not in await text_of(console, await console.log_in())
+
+
+async def test_a_warning_names_no_producer_group_and_no_holder_that_the_tables_lack(autojump_clock, monkeypatch):
+    holders = Holder("new-acme", "new-acme-readers"), Holder("%DLQ%deleted-acme")
+    warnings = [f"{holder}; that keeps 1 GB of the log: {holder.remedy()}" for holder in holders]
+    warnings.append("a transaction of producer group 'checkout-acme' has been open for 90 minutes")
+    monkeypatch.setattr(replication, "holder_warnings", lambda runtime: warnings)
+    async with running() as console:
+        await fill(console)
+        assert "checkout-acme" in await text_of(console, await console.log_in("root", "root-secret"))
+        assert "acme" not in await text_of(console, await console.log_in())
+
+
+async def test_a_visible_group_does_not_show_the_names_of_its_hidden_topics(autojump_clock):
+    async with running() as console:
+        await fill(console)
+        await console.mq.admin.access.allow("app", "Group:*", "Sub")
+        async with console.mq.consumer("payroll-acme", group="billing", from_where="first") as consumer:
+            await anext(consumer)
+            await trio.sleep(max(UNVISITED_S.values()))
+            assert "payroll-acme" in await text_of(console, await console.log_in("root", "root-secret"))
+            text = await text_of(console, await console.log_in())
+        assert "audit-acme" in text
+        assert "payroll-acme" not in text
