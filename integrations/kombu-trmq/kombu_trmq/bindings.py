@@ -28,6 +28,8 @@ PAUSE_FACTOR = 10
 """After a failed reading, the next one waits this many times its duration. So a silent name server costs a sender little time."""
 WARN_S = 60.0
 NO_PERMISSION = 16
+LIST_IS_OFF = "disable"
+"""The remark of a name server with enableAllTopicList=false. It never lists the bindings, so a sender goes on without them."""
 KINDS = {name: kind(None) for name, kind in STANDARD_EXCHANGE_TYPES.items()}
 Tables = dict[tuple[str, bool], list[Any]]
 """An exchange's type and durability -> kombu's routing table. There are several if the declarations disagree."""
@@ -76,7 +78,7 @@ class Bindings:
             self._stale_at = -math.inf
 
     def queues(self, exchange: str, routing_key: str, *, fresh: bool = False) -> set[str]:
-        """The queues that match a message. Raises if the bindings were never read and no name server answers."""
+        """The queues that match a message. Raises if the bindings were never read, and cannot be read now."""
         if fresh or time.monotonic() >= self._stale_at:
             with self._reading:
                 now = time.monotonic()
@@ -93,7 +95,7 @@ class Bindings:
         try:
             topics = self._cluster.topics()
         except trmq.TrmqError as error:
-            if self._stored is None and not isinstance(error, trmq.RemoteRefused):
+            if self._stored is None and not (isinstance(error, trmq.RemoteRefused) and error.remark == LIST_IS_OFF):
                 raise
             self.warn("the bindings cannot be read, so queues that this sender does not know yet miss its messages", error)
             self._paused_until = now + max(self._refresh_s, PAUSE_FACTOR * (time.monotonic() - now))

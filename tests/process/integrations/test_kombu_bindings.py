@@ -146,6 +146,33 @@ def test_without_a_name_server_a_sender_warns_and_uses_what_it_knows(
     assert (sizes(trmq_broker, FEEDS, AUDIT), caplog.text.count("the bindings cannot be read")) == ([2, 2], 1)
 
 
+@pytest.mark.parametrize(("code", "remark"), [(2, "too many requests for the name servers wait"), (16, "Authentication failed")])
+def test_a_new_sender_skips_no_queue_when_its_list_is_refused(
+    trmq_broker: Server, monkeypatch: pytest.MonkeyPatch, code: int, remark: str
+) -> None:
+    async def refuse(_: object) -> list[str]:
+        raise trmq.RemoteRefused(code, remark)
+
+    declare(trmq_broker, AUDIT)
+    with connect(trmq_broker) as sender:
+        with monkeypatch.context() as patch:
+            patch.setattr(Admin, "topics", refuse)
+            with pytest.raises(Exception, match=remark):
+                publish(sender, FEEDS)
+        publish(sender, FEEDS)
+    assert sizes(trmq_broker, FEEDS, AUDIT) == [1, 1]
+
+
+def test_a_sender_reaches_its_own_queues_where_no_name_server_lists_topics(trmq_broker: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(_: object) -> list[str]:
+        raise trmq.RemoteRefused(1, "disable")
+
+    monkeypatch.setattr(Admin, "topics", refuse)
+    with connect(trmq_broker) as sender:
+        publish(sender, FEEDS)
+    assert sizes(trmq_broker, FEEDS) == [1]
+
+
 @pytest.fixture
 def guarded() -> Iterator[tuple[Server, trmq.sync.Client]]:
     keys = {"innerClientAuthenticationCredentials": '{"accessKey":"root","secretKey":"secret"}'}
