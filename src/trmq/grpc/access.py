@@ -20,6 +20,7 @@ from typing import NamedTuple
 import trio
 
 from trmq.broker.services.access.policy import Entry, Need, Policy, is_default_type
+from trmq.broker.services.access.visibility import refusal_for
 from trmq.client.core.calls import SOON
 from trmq.client.core.instance import Instance
 from trmq.client.core.parallel import NO_ANSWER, ask_first
@@ -38,9 +39,9 @@ from trmq.wire.signature import ADMIN_PORT, AWAITS_USERS, GRPC_SIGNATURE, GRPC_T
 from .flow import Flow, Tasks
 from .http2 import Call
 from .own_user import NOT_ACCEPTED, is_not_accepted
-from .schema import Code
+from .schema import Code, Status
 from .signature_checks import Claimant, SignatureChecks
-from .status import Refused
+from .status import Refused, cause_of, code_of
 
 KEPT_S = 2.0
 """How long the result of a signature check is cached. So a change of a user applies after this time at the latest."""
@@ -149,6 +150,15 @@ class Access:
         if user.policy is not None and not user.policy.allows(need, ip := call.channel.peer[0]):
             what = f"have {' or '.join(need.actions)} on {need.resource[:300]}" if need.actions else "be a Super user"
             raise Refused(Code.FORBIDDEN, f"User:{user.name} has no permission from {ip}: the user must {what}")
+
+    def status_for(self, call: Call, error: Exception) -> Status:
+        """The status of a failed send, with the names that the call's user may see. A user that is no longer cached sees none."""
+        user = self.known_user(call)
+        policy = Policy(()) if user is None else user.policy
+        cause = cause_of(error)
+        if policy is not None:
+            cause = refusal_for(policy, call.channel.peer[0], self._config.broker_cluster_name, cause)
+        return Status(code=code_of(error), message=cause)
 
     async def _fetch(self, name: str, time: str, signature: str) -> User | None:
         """Check a signature, and load the policy of its user. None if the user is unknown or disabled, or if the signature is wrong."""

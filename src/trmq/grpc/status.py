@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from trmq.errors import MessageIllegal, RemoteRefused, RequestTimeout, RouteNotFound, TrmqError
 from trmq.wire.codes import ResponseCode
 from trmq.wire.hand_over import NotTheMaster
+from trmq.wire.retention import without_holder
 
 from .own_user import NOT_ACCEPTED, is_not_accepted
 from .schema import Code, Status
@@ -73,7 +74,8 @@ def cause_of(error: Exception) -> str:
 
 
 def status_of(error: Exception) -> Status:
-    return Status(code=code_of(error), message=cause_of(error))
+    """The status for any client. It lacks the names that a broker has told the proxy's user; `Access.status_for` may keep them."""
+    return Status(code=code_of(error), message=without_holder(cause_of(error)))
 
 
 def summary(statuses: Sequence[Status]) -> Status:

@@ -23,6 +23,13 @@ GROUPS_MAX = 64
 HOUR_MS = 3_600_000
 TRIAL_GROUP_PREFIX = "trmq_consume_"
 """The groups of `trmq consume` without `--group` begin so. No message is kept for them."""
+UNNAMED_HOLDER = "a consumer group or a topic keeps its messages, and `trmq ha status` tells an operator which"
+_HOLDER = re.compile(
+    r"(?:consumer group (?P<reader>\S+) has not finished its messages in topic (?P<read>\S+)"
+    r"|consumer group (?P<failed>\S+) has dead letters"
+    r"|topic (?P<kept>\S+) keeps its messages for its whole retention time)[:;][^`]*`[^`]*`"
+)
+"""A `Holder` that has a name, up to the end of its remedy."""
 
 
 class RetentionRule(NamedTuple):
@@ -72,6 +79,14 @@ class Holder(NamedTuple):
     topic: str
     group: str = ""
 
+    @classmethod
+    def named_in(cls, sentence: str) -> Holder | None:
+        """The holder that a refusal or a warning names with its remedy, or None. Only that text reaches a proxy or a console."""
+        found = _HOLDER.search(sentence)
+        if found is None:
+            return None
+        return cls(found["read"] or found["kept"] or DLQ_PREFIX + found["failed"], found["reader"] or "")
+
     def __str__(self) -> str:
         if self.group:
             return f"consumer group {self.group} has not finished its messages in topic {self.topic}"
@@ -93,6 +108,11 @@ class Holder(NamedTuple):
         if self.topic == SCHEDULE_TOPIC:
             return "wait until they are due, or free some space"
         return f"start a consumer group for it, or shorten that time with `trmq topic create {topic} --keep 1h --yes`"
+
+
+def without_holder(refusal: str) -> str:
+    """A full disk's refusal for a reader who may not learn the names of topics and consumer groups."""
+    return _HOLDER.sub(UNNAMED_HOLDER, refusal)
 
 
 class SlaveRoom(Header):

@@ -10,6 +10,7 @@ import trio
 from simulated.grpc_proxy.rig import bodies, producer_settings, refused
 from simulated.grpc_proxy.secured import ANN, INNER, ROOT, guarded
 from trmq import Credentials
+from trmq.broker.features.retention.policy import BrokerRetention
 from trmq.broker.serving.server.refusals import refuse_leaving
 from trmq.cli.servers.proxy import proxy_settings
 from trmq.config import load_broker
@@ -19,6 +20,7 @@ from trmq.grpc.http2 import framed
 from trmq.grpc.service import SUB, TABLE
 from trmq.grpc.signature_checks import PLACES
 from trmq.wire.codes import RequestCode
+from trmq.wire.retention import UNNAMED_HOLDER, Holder
 from trmq.wire.signature import is_grpc_signature
 from trmq_specs.clause import checks
 
@@ -98,6 +100,22 @@ async def test_a_user_without_the_right_sees_no_half_message(autojump_clock, see
         await stream.read(pb.TelemetryCommand)
         await trio.sleep(100)
         assert not stream.data
+
+
+async def test_a_full_disk_names_its_holder_only_to_a_user_who_may_see_it(autojump_clock, seed, monkeypatch):
+    holder = Holder("T", "audit-acme")
+    async with guarded(seed) as (rig, client):
+        await rig.admin.access.allow("ann", "Topic:T", "Pub")
+        await client.send("T", b"x")
+        monkeypatch.setattr(BrokerRetention, "refusal", lambda _: f"the disk is full; {holder}: {holder.remedy()}")
+        await trio.sleep(30)
+        for _ in range(3):  # the later sends take the fast path
+            with refused("INTERNAL_SERVER_ERROR", UNNAMED_HOLDER):
+                await client.send("T", b"x")
+        await rig.admin.access.allow("ann", "Group:audit-*", "Sub")
+        await trio.sleep(3)
+        with refused("INTERNAL_SERVER_ERROR", "trmq group delete audit-acme"):
+            await client.send("T", b"x")
 
 
 def test_a_proxy_with_credentials_checks_its_clients_unless_it_is_told_not_to():

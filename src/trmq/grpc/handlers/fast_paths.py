@@ -24,7 +24,6 @@ from trmq.grpc.leases import Lease
 from trmq.grpc.links import is_transient
 from trmq.grpc.messages import FIFO, NORMAL, translator
 from trmq.grpc.session import ClientSession
-from trmq.grpc.status import status_of
 from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import SendName, may_be_stored
 from trmq.message import MessageQueue
@@ -161,6 +160,7 @@ class Sends:
         self._queues = queues
         self._unanswered = run.session.unanswered
         self._meter = run.session.shared.meter
+        self._access = run.session.shared.access
         self._channel = requests[0][0].channel
         self._waiting: dict[int, int] = {}
         """The number of each send that has no answer yet, by its opaque."""
@@ -219,7 +219,7 @@ class Sends:
                 # The ordinary handler retries it at the next master.
                 self._serve(call, data)
             else:
-                entry = pb.SendResultEntry(status=status_of(error), message_id=self._sends.message_id(number))
+                entry = pb.SendResultEntry(status=self._access.status_for(call, error), message_id=self._sends.message_id(number))
                 self._meter.answered("SendMessage", entry.status.code, str(error), call)
                 self._channel.complete([self._requests[number]], [framed(response_of([entry]))])
 

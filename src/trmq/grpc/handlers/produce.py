@@ -22,7 +22,7 @@ from trmq.grpc.messages import TRANSACTION, checked_id, properties_of, type_of, 
 from trmq.grpc.receipts import CHARS_MAX, TransactionId
 from trmq.grpc.schema import Code, TransactionResolution
 from trmq.grpc.session import ClientSession
-from trmq.grpc.status import OK, Refused, check_count, is_unknown_queue, status_of, summary
+from trmq.grpc.status import OK, Refused, check_count, is_unknown_queue, summary
 from trmq.grpc.topics import Topic
 from trmq.grpc.unanswered import FirstTry, SendName, may_be_stored
 from trmq.grpc.versions import knows
@@ -58,7 +58,8 @@ def send_message(session: ClientSession, call: Call, topic: Topic, request: pb.S
                 continue
             except TrmqError as error:
                 failure = error.with_traceback(None)
-        entries.append(pb.SendResultEntry(status=status_of(failure), message_id=message.system_properties.message_id))
+        status = session.shared.access.status_for(call, failure)
+        entries.append(pb.SendResultEntry(status=status, message_id=message.system_properties.message_id))
     return response_of(entries)
 
 

@@ -15,6 +15,7 @@ from trmq.metrics.family import Family, Points
 from trmq.replica.commit import DEPOSED, HANDING_OVER
 from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.replica_state import Condition
+from trmq.wire.retention import without_holder
 
 from .storage import age_ms, read_number
 
@@ -86,7 +87,7 @@ def _of_master(round_: Round) -> str:
     if (blocked_s := opened.batcher.blocked_s) > round_.broker.config.sync_flush_timeout / 1000:
         return f"the disk has blocked a write for {blocked_s:.0f} s"
     if refusal := opened.store.refuse_writes or round_.replication.policy.refusal():
-        return f"the master refuses sends: {refusal}"
+        return f"the master refuses sends: {without_holder(refusal)}"  # everybody may read a probe
     return "the master does not know yet whether its newest messages are committed" if opened.unsure() else ""
 
 

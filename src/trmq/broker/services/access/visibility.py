@@ -1,4 +1,4 @@
-"""Answers TRMQ_GET_VISIBLE_NAMES (`wire/visible_names.py`).
+"""Decides which names a user may see: in the answer to TRMQ_GET_VISIBLE_NAMES (`wire/visible_names.py`), and in a refusal.
 
 A user sees the name of each topic and group on which it has any right. A user whom the broker gives its whole list sees all of them.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
+from trmq.message import DLQ_PREFIX
 from trmq.remoting import HandlerSteps
 from trmq.remoting.authenticator import matching_password
 from trmq.runtime.pacing import Pace
@@ -15,10 +16,11 @@ from trmq.wire.bodies.access import ACTIONS
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.fastjson import Steps
+from trmq.wire.retention import Holder, without_holder
 from trmq.wire.signature import NOT_AUTHENTICATED
 from trmq.wire.visible_names import ALL_NAMES, RETRY_TOPICS, SignedBy, VisibleNames
 
-from .policy import Need
+from .policy import Need, Policy, on_group, on_topic
 from .users import Account, UserTable
 
 LISTING = ("List", "Get")
@@ -40,6 +42,21 @@ def tell_visible_names(config: BrokerConfig, account: Account | None, ip: str, c
     if config.authorization_enabled and account is not None and not account.user.is_super:
         names = yield from _visible_names(account, ip, config.broker_cluster_name)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(names))
+
+
+def refusal_for(policy: Policy, ip: str, cluster: str, refusal: str) -> str:
+    """A refusal for a user at the address `ip`. It names what keeps the disk full only if that user may see these names."""
+    holder = Holder.named_in(refusal)
+    if holder is None or policy.allows(Need(("Get",), f"Cluster:{cluster}"), ip):
+        return refusal
+    if holder.topic.startswith(DLQ_PREFIX):
+        needs = [on_group((), holder.topic.removeprefix(DLQ_PREFIX))]
+    else:
+        needs = [on_topic((), holder.topic)]
+    if holder.group:
+        needs.append(on_group((), holder.group))
+    sees_all = all(policy.allows(need._replace(implied_by=ACTIONS), ip) for need in needs)
+    return refusal if sees_all else without_holder(refusal)
 
 
 def _visible_names(account: Account, ip: str, cluster: str) -> Steps[VisibleNames]:

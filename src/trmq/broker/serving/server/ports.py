@@ -22,10 +22,12 @@ import trio
 from trmq import kernel
 from trmq.broker.base.commit.pending_acks import RunAnswer, SendAnswer, Stored
 from trmq.broker.base.latest import Latest
+from trmq.broker.services.access.policy import Policy
+from trmq.broker.services.access.visibility import refusal_for
 from trmq.broker.services.clients.history import ConnectionHistory
-from trmq.broker.services.write.disk_full import DiskFullReporter
 from trmq.broker.serving.switching.forwarding import FORWARDED, Forwarder
 from trmq.broker.state.open_store import OpenStore
+from trmq.broker.state.process import BrokerProcess
 from trmq.broker.state.round import Round
 from trmq.errors import DiskFailed, DiskFull
 from trmq.host import Address
@@ -85,10 +87,10 @@ class MainPort:
         try:
             answer = handler(round_, conn, command)
         except (NeedsMaster, DiskFull) as error:
-            return _refusal(broker.disk_full, command, error)
+            return _refusal(broker, conn, command, error)
         if command.code in PULL_CODES and self.runs is not None:
             self.runs.note_handled(conn, is_held=answer is None)
-        return _later(broker.disk_full, command, answer) if type(answer) in _UNFINISHED else answer
+        return _later(broker, conn, command, answer) if type(answer) in _UNFINISHED else answer
 
     def role_fields(self) -> dict[str, str]:
         """Return the fields of the answer to TRMQ_NONCE that describe the broker's present role."""
@@ -137,31 +139,35 @@ class VipPort(MainPort):
         return super().handle(conn, command)
 
 
-def _refusal(disk_full: DiskFullReporter, command: Command, error: NeedsMaster | DiskFull) -> bytes | None:
+def _refusal(broker: BrokerProcess, conn: Connection, command: Command, error: NeedsMaster | DiskFull) -> bytes | None:
     """The answer that sends the client to the next master. Raises `error` if the disk is full, and the request cannot wait for one."""
     if isinstance(error, NeedsMaster):
         return error.answer(command)
-    disk_full.refused(error)
-    if (refusal := disk_full.for_successor(command, error)) is None:
+    broker.disk_full.refused(error)
+    if broker.guard.limits(command):
+        account = broker.guard.caller(command)
+        policy = Policy(()) if account is None else account.policy
+        error = type(error)(refusal_for(policy, conn.peer[0], broker.config.broker_cluster_name, str(error)))
+    if (refusal := broker.disk_full.for_successor(command, error)) is None:
         raise error
     return refusal
 
 
-def _later(disk_full: DiskFullReporter, command: Command, answer: Answer) -> Answer:
+def _later(broker: BrokerProcess, conn: Connection, command: Command, answer: Answer) -> Answer:
     """Wrap a handler's steps or job, so that a later `NeedsMaster` or `DiskFull` becomes the same answer as one in `MainPort.handle`."""
 
     def in_steps(steps: HandlerSteps) -> HandlerSteps:
         try:
             last = yield from steps
         except (NeedsMaster, DiskFull) as error:
-            return _refusal(disk_full, command, error)
+            return _refusal(broker, conn, command, error)
         return Job(partial(as_job, last)) if isinstance(last, Job) else last
 
     async def as_job(job: Job) -> bytes | None:
         try:
             return await job.run()
         except (NeedsMaster, DiskFull) as error:
-            return _refusal(disk_full, command, error)
+            return _refusal(broker, conn, command, error)
 
     if isinstance(answer, Job):
         return Job(partial(as_job, answer))

@@ -29,6 +29,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.hand_over import FORWARDED_FOR, FORWARDED_FROM, OWN_LANGUAGE, master_is_changing, not_master_answer
 from trmq.wire.limits import SENDER
 from trmq.wire.repeat import FORWARDED_MARK, REPEATED
+from trmq.wire.retention import without_holder
 
 FORWARDED = frozenset({RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE, RequestCode.END_TRANSACTION})
 WAIT_S = client_times.master_wait_s()
@@ -170,7 +171,9 @@ class Forwarder:
         frame: bytes | None
         try:
             answer = await master.request(command.code, dict(command.ext), command.body, timeout=answer_s, mark=mark)
-            frame = encode_response(command, answer.code, answer.ext, remark=answer.remark, body=answer.body)
+            # The successor has answered this broker's user, who may see all names.
+            remark = without_holder(answer.remark) if answer.remark and config.authorization_enabled else answer.remark
+            frame = encode_response(command, answer.code, answer.ext, remark=remark, body=answer.body)
             again = lost = master_is_changing(answer.code, answer.remark, answer.ext)
         except (ConnectionLost, RequestTimeout) as error:
             frame = failure(command, error)
