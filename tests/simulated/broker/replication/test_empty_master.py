@@ -155,3 +155,15 @@ async def test_a_log_without_a_message_holds_no_master_back(autojump_clock, slav
             await two.master(broker_role="ASYNC_MASTER")
         await trio.sleep(10)
         assert (await sent(two)).code == OK
+
+
+@pytest.mark.parametrize("idle_s", [0, 70])
+async def test_a_master_that_has_begun_empty_does_not_wait_for_its_own_slave_when_its_role_changes(autojump_clock, idle_s):
+    async with pair(broker_role="ASYNC_MASTER") as two:
+        await trio.sleep(idle_s)
+        await put(await two.client(), b"old")
+        await trio.sleep(5)
+        with trio.fail_after(20):
+            await two.lab.brokers["a"].change_role("SYNC_MASTER")
+        await trio.sleep(5)
+        assert (await sent(two)).code == OK

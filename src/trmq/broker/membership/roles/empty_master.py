@@ -46,6 +46,12 @@ def begins_empty(opened: OpenStore) -> bool:
     return not (opened.broker.is_slave or is_chosen or opened.group_file.known.slaves or opened.origin.has_messages)
 
 
+def has_own_log(opened: OpenStore) -> bool:
+    """Whether a master that has begun empty can no longer be stopped. A slave that has messages then has them from this master."""
+    origin = opened.origin
+    return origin.has_messages and (trio.current_time() >= origin.late_at or opened.group_file.known.slaves > 0)
+
+
 async def wait_for_own_log(opened: OpenStore) -> None:
     """Return when this master may begin its group's log. Meanwhile its port refuses each request with the reason."""
     broker = opened.broker
@@ -70,15 +76,17 @@ async def wait_for_own_log(opened: OpenStore) -> None:
 async def watch_for_other_log(opened: OpenStore, client: RemotingClient) -> None:
     """For a master that serves: end its round if a slave or a name server speaks up. Returns when it is too late for that."""
     origin = opened.origin
-    late_at = trio.current_time() + LATE_S
-    while True:
-        with trio.move_on_at(late_at if trio.current_time() < late_at else inf):
+    origin.late_at = trio.current_time() + LATE_S
+    while origin.is_in_question:
+        with trio.move_on_at(origin.late_at if trio.current_time() < origin.late_at else inf):
             await origin.news.wait()
-        if origin.has_messages and (trio.current_time() >= late_at or opened.group_file.known.slaves):
+        must_wait = not has_own_log(opened) and await _why_wait(opened, client)
+        # Its own slave may have copied its first message during those questions.
+        if has_own_log(opened):
             origin.is_in_question = False
-            opened.broker.registration.accepted.set()
-            return
-        if await _why_wait(opened, client):
+            origin.suspects.clear()
+        elif must_wait:
+            origin.late_at = inf
             await opened.broker.registration.unregister()
             opened.broker.rounds.restart_role()
             return

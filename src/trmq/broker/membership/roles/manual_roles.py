@@ -16,7 +16,7 @@ from trmq.broker.tables.log.change_reader import ChangeReader
 from trmq.errors import DiskFull
 from trmq.runtime.nursery import unless
 
-from .empty_master import begins_empty, wait_for_own_log
+from .empty_master import begins_empty, has_own_log, wait_for_own_log
 from .loading import refit_tables
 from .manual_master import ManualMaster
 from .manual_slave import ManualSlave
@@ -35,7 +35,7 @@ class ManualRoles:
     async def take_role(self) -> None:
         """The configuration has it already. But a master with an empty store may have to wait."""
         origin = self._opened.origin
-        if self._broker.is_slave:
+        if self._broker.is_slave or has_own_log(self._opened):
             origin.is_in_question = False
         if origin.is_in_question:
             await unless(self._broker.rounds.stopping, partial(wait_for_own_log, self._opened))

@@ -5,6 +5,8 @@ A master's data directory may be empty because its volume is not mounted. `roles
 
 from __future__ import annotations
 
+from math import inf
+
 from trmq.log import Store
 from trmq.message import MEMBER_TOPIC_PREFIX
 from trmq.runtime.signals import Broadcast, Signal
@@ -23,6 +25,8 @@ class LogOrigin:
     def __init__(self, store: Store, store_id: str) -> None:
         self.is_in_question = False
         """This store has begun empty as a master's, and it is not too late to stop it."""
+        self.late_at = inf
+        """From this time on, a message makes it too late. It is `inf` while the master waits."""
         self.suspects: dict[str, None] = {}
         """The addresses of slaves that have come with another log."""
         self.harmless_logs = {store_id}
