@@ -10,7 +10,7 @@ import trio
 from simulated.broker.harness import BrokerRig, running
 from simulated.broker.transacting import COMMIT, ROLLBACK, begin, bodies, end, producer, stored
 from trmq.broker.features.transactions import service
-from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC
+from trmq.message import CHECK_MAX_TOPIC, HALF_TOPIC, START_DELIVER_TIME
 from trmq.sim.world import World
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.transaction import FIRST_HALF, UNDECIDED_FIELD
@@ -202,3 +202,15 @@ async def test_a_deleted_topic_takes_its_orphans_along(autojump_clock):
         await client.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
         await trio.sleep(31)
         assert lab.broker.opened.transactions.report()["transactionsOpen"] == "0"
+
+
+async def test_a_transaction_with_the_start_time_of_ons_client_outlasts_its_checks(autojump_clock):
+    async with running() as lab:
+        client = await producer(lab)
+        await begin(client, **{START_DELIVER_TIME: str(lab.broker.now_ms() + 80_000)})
+        await trio.sleep(50)
+        assert (await end(client, client.told[-1])).code == 0
+        await trio.sleep(25)
+        assert bodies(lab) == []
+        await trio.sleep(10)
+        assert bodies(lab) == [b"K"]

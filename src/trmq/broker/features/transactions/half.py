@@ -32,6 +32,7 @@ from trmq.message import (
     encode_properties,
     tags_code,
 )
+from trmq.wire.same_message import with_start_time
 from trmq.wire.transaction import (
     AWAY_MS,
     CHECK_IMMUNITY,
@@ -85,7 +86,7 @@ def as_half(request: PutRequest) -> PutRequest:
         raise MessageIllegal(f"a message with {TRAN_MSG}=true needs the property {PRODUCER_GROUP}: send it with a transactional producer")
     if _number(given.get(CHECK_IMMUNITY, "0")) is None and given[CHECK_IMMUNITY] != "-1":
         raise MessageIllegal(f"property {CHECK_IMMUNITY}={given[CHECK_IMMUNITY][:40]!r} must be a whole number of seconds")
-    properties = renamed(given, HELD)
+    properties = renamed(with_start_time(given), HELD)
     for name in OF_A_COPY:
         properties.pop(name, None)
     properties[TRANSACTION_ID] = given.get(UNIQ_KEY, "")

@@ -20,6 +20,7 @@ from trmq.broker.tables.deletion import DeletedTopics
 from trmq.broker.tables.topics import TopicTable
 from trmq.host import Buffer
 from trmq.message import (
+    CHECK_MAX_TOPIC,
     CLUSTER,
     DELAY,
     HALF_TOPIC,
@@ -141,6 +142,8 @@ class PutHooks:
         """Offer a message that asks for a hook to each hook except `but`. Returns the first replacement, or else the message itself."""
         if request.again and TIMER_OUT_MS in request.properties and DELAY not in request.properties:
             return request  # a timer has delivered it
+        if request.again and request.topic in (HALF_TOPIC, CHECK_MAX_TOPIC):
+            return request  # the copy of a half message, whose delay begins at its commit
         if not (self._of_copies if request.again else self.properties).isdisjoint(request.properties):
             for hook in self._hooks:
                 if hook != but and (moved := hook(request)) is not None:
