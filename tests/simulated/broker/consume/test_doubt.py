@@ -12,6 +12,7 @@ from simulated.broker.pair import pair, promoted, put
 from simulated.client import lab as cluster
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.tables.divergences import LOSSES_MAX, PATH, Divergence, Divergences, Reading
+from trmq.common.record import decode_records
 from trmq.log.base.config_file import persist
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.headers.pull import PULL_LITE, UpdateConsumerOffset
@@ -101,6 +102,32 @@ async def test_a_quiet_queue_knows_of_a_loss_that_retention_has_passed(autojump_
         await restart(two)
         late = await named(two, "late", group=group, **heartbeat)
         assert (await late.pull(offset=4, consumer_group=group, **WAITS)).code == code
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+async def test_a_reader_whose_trail_is_older_than_the_log_skips_nothing(autojump_clock, is_lost):
+    async with pair() as two:
+        await put(client := await two.client(), b"kept")
+        await trio.sleep(1)
+        if is_lost:
+            two.lab.crash("a1")
+        await put(client, b"last")
+        await trio.sleep(1)
+        trail = ",".join(f"{one.queue_offset}:{one.phy_offset}:{one.store_ms}" for one in decode_records((await client.pull()).body))
+        two.lab.crash("a")
+        master = await two.slave() if is_lost else two.lab.brokers["a1"]
+        await master.change_role("ASYNC_MASTER")
+        client = await two.client("a1")
+        for _ in range(12):
+            await client.send("busy", bytes(200_000))
+        await trio.sleep(1)
+        while len(master.store.log.segments) > 1:
+            assert await master.opened.store_service.cleaner.drop_lost(master.store.log.segments[0])
+        for number in range(3):
+            await put(client, b"new%d" % number)
+        reader = await two.client("a1", "reader")
+        answer = await reader.pull(offset=2, own_place=True, last_read=trail, sub_version=master.now_ms(), **WAITS)
+        assert (answer.code, numbers(answer)[1]) == ((MOVED, 1) if is_lost else (OK, 5))
 
 
 @pytest.mark.slow

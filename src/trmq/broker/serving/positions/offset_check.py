@@ -338,8 +338,16 @@ def compared(opened: OpenStore, queue: Queue, trail: str) -> Compared:
         record = store.log.checked.record(mark.phy) if mark.offset < queue.next_offset else None
         return record is not None and store_time(record) == mark.store_ms
 
-    # Retention has removed the records of older marks, so they cannot be compared.
-    marks = [mark for mark in read_trail(trail) if mark.phy >= store.min_phy and mark.offset >= index.min_offset]
+    def is_comparable(mark: Mark) -> bool:
+        """Retention has removed the records of old marks. But a later record at the queue offset of such a mark proves another log."""
+        if mark.phy >= store.min_phy:
+            return True
+        with suppress(*UNUSABLE):
+            unit = index.unit(mark.offset)
+            return unit is not None and unit[0] >= store.min_phy
+        return False
+
+    marks = [mark for mark in read_trail(trail) if mark.offset >= index.min_offset and is_comparable(mark)]
     beyond = [mark for mark in marks if mark.offset >= index.max_offset]
     if beyond and may_be_on_its_way(beyond[0]) and may_be_on_its_way(beyond[-1]):
         marks = marks[: -len(beyond)]
