@@ -15,6 +15,7 @@ from simulated.client import lab as cluster
 from simulated.client.static_rig import created, lose_and_write_again, send
 from trmq.broker.features.pop.journal import Replay
 from trmq.broker.membership.copies.table_source import TableSource
+from trmq.broker.services.clients.disputes import INHERITED_S
 from trmq.broker.serving.positions.offset_check import HEARTBEAT_WAIT_S
 from trmq.broker.tables.topics import Copied
 from trmq.wire.codes import RequestCode, ResponseCode
@@ -269,6 +270,7 @@ async def test_a_consumer_that_a_wiped_master_has_believed_goes_back_when_the_sl
 @pytest.mark.parametrize("version", [OLD, OLD + 1])
 async def test_a_pull_before_its_own_heartbeat_skips_nothing_of_a_new_topic(autojump_clock, version):
     async with running() as lab:
+        await trio.sleep(INHERITED_S + 1)  # a new master lets such a pull wait for the heartbeat
         member, late = await lab.client(), await lab.client("late")
         await member.send("T", b"old")
         await member.ask(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": "T"})
