@@ -64,6 +64,15 @@ def test_a_server_with_users_serves_its_probes_to_all_and_its_metrics_only_for_t
         assert ("set metricsToken" in server.errors()) == (not settings)
 
 
+def test_a_proxy_that_has_only_the_brokers_user_says_why_it_refuses_scrapes(tmp_path):
+    user = '--set=innerClientAuthenticationCredentials={"accessKey":"brokers","secretKey":"s"}'
+    command = ["proxy", "--port", "0", "-n", f"127.0.0.1:{free_port()}", "--metrics-port", "0", user]
+    with Command(tmp_path / "logs", *command, env=SMALL_STORE_ENV).start(cwd=tmp_path) as server:
+        address = r"127\.0\.0\.1:(\d+)/metrics"
+        assert get(int(re.search(address, server.line(address))[1]))[0] == 401
+        assert "set metricsToken" in server.errors()
+
+
 def test_a_busy_port_gets_one_sentence_and_no_store_is_opened(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         done = trmq("serve", "--store", tmp_path, "--listen-port", 0, "--namesrv-port", 0, "--metrics-port", taken.getsockname()[1])

@@ -69,7 +69,7 @@ def run_proxy(options: Namespace, loaded: Loaded[BrokerConfig]) -> int:
         check_installed()
     # A worker prints no warnings about keys, because its supervisor has done so.
     if options.shared_ports is None:
-        report_keys(loaded)
+        report_keys(attrs.evolve(loaded, config=config))
     if count > 1:
         return run_workers(config, options, count)
     # Set when standard input ends under `--end-with stdin`.
