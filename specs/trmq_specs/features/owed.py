@@ -11,9 +11,9 @@ Apache's broker deletes a file when it is old or the disk is full, whether its m
 
 **Not promised**:
 
-- No message is owed to a reader, to a broadcasting group, to `trmq consume` without a group, or to a subscriber of a lite topic. These
-  keep their positions themselves, or subscribe only while they are connected. A topic without a group keeps its messages for its
-  retention time.
+- No message is owed to a reader, to a broadcasting group, or to `trmq consume` without a group. These keep their positions themselves. A
+  topic without a group keeps its messages for its retention time.
+- A message of a lite topic is owed only for the broker's retention time, because a client subscribes only while it is connected.
 - No message of the trace topic is owed to anybody.
 - A message is not owed to a group whose push consumers have all been running without its topic for a minute.
 - A message that is older than its topic's own retention time (`--keep`) is owed only to the groups of `--until-read` (P-KEEP-1).
@@ -67,6 +67,17 @@ class SentLater(FeatureEvent):
     is_accepted: bool
 
 
+class Ledger:
+    """Model: each acknowledged message is a debt to each group of its topic. Only that group settles it; no age and no disk does."""
+
+    def __init__(self, history: History) -> None:
+        self.debts = [each for each in history.events if isinstance(each, Owed)]
+        self._finished = {(each.id, each.group) for each in history.events if isinstance(each, Finished)}
+
+    def is_settled(self, debt: Owed) -> bool:
+        return (debt.id, debt.group) in self._finished
+
+
 @clause(
     "P-OWED-1",
     "Neither its age nor a full disk deletes an acknowledged message before each consumer group that subscribes to its topic has finished "
@@ -89,10 +100,9 @@ class SentLater(FeatureEvent):
 def owed_is_kept(history: History) -> Witnesses:
     if not any(isinstance(each, CaughtUp) for each in history.events):
         return
-    finished = {(each.id, each.group) for each in history.events if isinstance(each, Finished)}
-    for each in history.events:
-        if isinstance(each, Owed):
-            yield each, (each.id, each.group) in finished
+    ledger = Ledger(history)
+    for debt in ledger.debts:
+        yield debt, ledger.is_settled(debt)
 
 
 @clause(

@@ -112,6 +112,8 @@ class Store(StoreReader):
         """Why appends are refused (disk too full), None if they are not. `beyond_the_disk_limit` lifts that."""
         self.may_deliver = True
         """Whether the disk has room for the copies that deliver waiting messages. That limit lies above the one for sends."""
+        self.deliver_below = 0
+        """Without that room, the delayed messages below this log offset are still delivered, because they keep the oldest segment."""
         self.paused: Callable[[], Awaitable[None]] | None = None
         """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `WouldBlock`."""
         self.closed = False

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from trmq.message import DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC
+from trmq.message import DLQ_PREFIX, HALF_TOPIC, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC
 from trmq.wire.headers.base import Header, Int32
 from trmq.wire.names import check_group
 
@@ -73,6 +73,10 @@ def check_retention(attributes: Mapping[str, str]) -> str | None:
     return None
 
 
+WAITING = {SCHEDULE_TOPIC: "messages with a delay level", TIMER_TOPIC: "scheduled messages", HALF_TOPIC: "open transactions"}
+"""What the system topics with waiting messages have."""
+
+
 class Holder(NamedTuple):
     """Why a broker keeps messages of a topic: a consumer group has not finished them, or without `group`, the topic itself keeps them."""
 
@@ -92,8 +96,8 @@ class Holder(NamedTuple):
             return f"consumer group {self.group} has not finished its messages in topic {self.topic}"
         if self.topic.startswith(DLQ_PREFIX):
             return f"consumer group {self.topic.removeprefix(DLQ_PREFIX)} has dead letters"
-        if self.topic == SCHEDULE_TOPIC:
-            return "messages with a delay level are waiting"
+        if self.topic in WAITING:
+            return f"{WAITING[self.topic]} are waiting"
         return f"topic {self.topic} keeps its messages for its whole retention time"
 
     def remedy(self) -> str:
@@ -104,10 +108,12 @@ class Holder(NamedTuple):
         if self.group:
             return f"start its consumers, or give the retries up with `trmq topic purge {topic} --yes`"
         if self.topic.startswith(DLQ_PREFIX):
-            return f"resend or export them, and then run `trmq topic purge {topic} --yes`"
-        if self.topic == SCHEDULE_TOPIC:
-            return "wait until they are due, or free some space"
-        return f"start a consumer group for it, or shorten that time with `trmq topic create {topic} --keep 1h --yes`"
+            return f"resend them with `trmq dlq resend`, or export them and run `trmq topic purge {topic} --yes`"
+        if self.topic == HALF_TOPIC:
+            return "start the producers that can decide them"
+        if self.topic in WAITING:
+            return "wait until they are due"
+        return f"start a consumer group for it, give its messages up with `trmq topic purge {topic} --yes`, or give it a shorter `--keep`"
 
 
 def without_holder(refusal: str) -> str:

@@ -114,6 +114,8 @@ class Feature:
         self.broker = broker
         self.working = False
         """True from `start` until `stop` or the end of the round."""
+        self.cannot_copy_out = False
+        """`copied_out` has refused because copies would free no space."""
         self._scope = trio.CancelScope()
         self._ended: trio.Event | None = None
         self._asked = trio.Event()
@@ -236,7 +238,3 @@ class Features:
         self.stop()
         for feature in self:
             await feature.stopped()
-
-    async def copied_out(self, end: int) -> bool:
-        """Call `copied_out` of each feature, also after one has refused. Returns whether all let the log below `end` go."""
-        return all([await feature.copied_out(end) for feature in self])

@@ -211,7 +211,7 @@ class OpenStore:
         broker = self.broker
         self.log_start = LogStart(self.store_service, self.group_file, elects=broker.config.elects)
         self.retention = TopicExpiry(self.services, self._is_working_master, self.note_hidden, self._deletions_shared, self.carrier)
-        progresses = Progresses(self.delay.safe.first_undelivered, self.delay.safe.note, self._unacknowledged)
+        progresses = Progresses(self.delay.safe.first_undelivered, self.delay.safe.note, self._unacknowledged, self.lite.first_unfinished)
         self.owed = OwedMessages(self.services, Debts(self.services, progresses), self.carrier, self._is_working_master)
         self.elsewhere = Elsewhere(self.services)
         self.retention_policy = cleaner.policy = BrokerRetention(

@@ -22,6 +22,7 @@ import trio
 
 from trmq.errors import OffsetOutOfRange
 from trmq.log import StoreService
+from trmq.log.base.retention import copying_stops
 from trmq.replica.standing.group_file import GroupFile
 
 logger = logging.getLogger("trmq.broker")
@@ -30,6 +31,8 @@ ELECTION_BYTES = 16 << 10
 """The free disk space that counts as enough for the writes of an election."""
 MASTERLESS_S = 60.0
 """How long a broker without a master and without `ELECTION_BYTES` waits before it deletes a segment by itself."""
+COMMIT_S = 0.1
+"""A slave usually learns within this time that its master has committed a record."""
 COPIES_S = 1.0
 """How long a slave waits for the end of its master's log, before it keeps the segment for another round."""
 TELL_S = 3600.0
@@ -114,13 +117,20 @@ class LogStart:
         return self._store.min_phy + ceil(excess * total / config.segment_size) * config.segment_size
 
     async def _has_copies(self) -> bool:
-        """Whether this slave's disk has what the master has copied out of the deleted part. A full slave must make room first."""
+        """Whether this slave has what the master has copied out of the deleted part, on its disk and in its queues.
+
+        A slave that is too full to copy must make room first.
+        """
+        store = self._store
         end = self._heard.stop
         with trio.move_on_at(self._heard_at + COPIES_S), suppress(OffsetOutOfRange):  # the log may be truncated meanwhile
             await self._service.written.reach(end)
             self._service.request_flush(end)
             await self._service.flushed.reach(end)
-        return self._store.flushed >= end or not self._store.writable
+            if store.dispatched < end:
+                await trio.sleep(COMMIT_S)
+        is_too_full = copying_stops(store.config, store.disk.usage(store.config.commit_log_path)) is not None
+        return min(store.flushed, store.dispatched) >= end or is_too_full or not self._has_room()
 
     def _has_room(self) -> bool:
         """Whether the disk has room for an election. A disk of unknown size counts as having room."""

@@ -3,8 +3,8 @@
 A segment expires when the first message of the next segment is older than `reserve_ms`. Apache uses the file's modification time, so
 copying a store resets its age (ref:store#S23). The last segment is never deleted. Disk usage has three levels. Above `disk_max_ratio`,
 expired segments are deleted at any hour. Above `disk_force_ratio`, the oldest are deleted even if they have not expired (`clean_forcibly`).
-Above `disk_warn_ratio`, new sends are refused as well. A quarter of the way from there to a full disk, waiting messages are no longer
-delivered, and halfway a slave stops copying. The rest is for acks, commits and deletions.
+Above `disk_warn_ratio`, new sends are refused as well. A quarter of the way from there to a full disk, waiting messages are delivered
+only if that frees a segment, and halfway a slave stops copying. The rest is for acks, commits and deletions.
 
 A broker keeps each segment with a message that it still owes, at any age and on any disk (`RetentionPolicy`).
 
@@ -57,9 +57,24 @@ def pressure(config: StoreConfig, usage: float, total: int = 1 << 62, why_kept: 
     return DiskVerdict(Pressure.NONE, refuse)
 
 
-def may_deliver(config: StoreConfig, usage: float) -> bool:
-    """Whether the disk has room for the copies that deliver waiting messages. Their originals can be deleted only after that."""
-    return usage <= config.disk_warn_ratio + (1 - config.disk_warn_ratio) / 4
+def may_deliver(config: StoreConfig, usage: float, total: int) -> bool:
+    """Whether the disk has room for the copies that deliver waiting messages. Their originals can be deleted only after that.
+
+    If the disk's size allows it, the room for one segment stays below the slaves' limit: see `may_deliver_oldest`.
+    """
+    rest = 1 - config.disk_warn_ratio
+    for_oldest = config.segment_size / total if total else 0
+    return usage <= config.disk_warn_ratio + max(0, min(rest / 4, rest / 2 - for_oldest))
+
+
+def may_deliver_oldest(config: StoreConfig, usage: float) -> bool:
+    """Whether the waiting messages of the oldest segment may be delivered. That frees as much as it takes, but only at its end."""
+    return usage <= 1 - (1 - config.disk_warn_ratio) / 4
+
+
+def may_resend(config: StoreConfig, usage: float) -> bool:
+    """Whether the disk has room for the copies of dead letters, which free their files in turn. The limit lies below the slaves' one."""
+    return usage <= config.disk_warn_ratio + (1 - config.disk_warn_ratio) * 0.4
 
 
 def copying_stops(config: StoreConfig, usage: float) -> str | None:

@@ -541,6 +541,11 @@ class QueueIndex:
         first = self.stored_from if carried is None else carried.offset_from_phy(self.hidden_below, self.stored_from)
         self.min_offset = first if first < self.stored_from else max(self.min_offset, self.stored_from)
 
+    @property
+    def kept_from(self) -> int:
+        """The first message that the broker still has: carried or in its own place, hidden or not."""
+        return self.stored_from if self.carried is None else self.carried.offset_from(0, self.stored_from)
+
     def find(self, phy: int) -> int:
         """The queue offset of the first unit that points at or after log offset `phy`, or `max_offset` if there is none.
 

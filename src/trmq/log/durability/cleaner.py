@@ -26,7 +26,7 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, may_deliver, pressure
+from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, may_deliver, may_deliver_oldest, pressure
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.log.consumequeue.queue_starts import Starts, encode_starts, read_starts, remove_other_starts, starts_path
@@ -351,9 +351,18 @@ class Cleaner:
         own_refusal = found.refuse or self._too_much_unindexed()
         self._store.refuse_writes = own_refusal or self.policy.refusal()
         self.refuses_for_others = own_refusal is None and self._store.refuse_writes is not None
-        usage = self._host.disk.usage(self._store.config.commit_log_path)
-        self._store.may_deliver = may_deliver(self._store.config, usage) and self._too_much_unindexed() is None
+        self._admit_deliveries()
         return found
+
+    def _admit_deliveries(self) -> None:
+        store = self._store
+        config = store.config
+        total, _ = self._host.disk.space(config.commit_log_path)
+        usage = self._host.disk.usage(config.commit_log_path)
+        is_indexed = self._too_much_unindexed() is None
+        store.may_deliver = is_indexed and may_deliver(config, usage, total)
+        is_stuck = not store.may_deliver and self.policy.waits_for_deliveries()
+        store.deliver_below = store.log.segments[0].end if is_stuck and is_indexed and may_deliver_oldest(config, usage) else 0
 
     def _pressure(self) -> DiskVerdict:
         disk = self._host.disk

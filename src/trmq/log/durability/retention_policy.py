@@ -90,6 +90,10 @@ class RetentionPolicy:
         """What has kept the oldest segment in the last round, with the remedy. "" if that is not known."""
         return ""
 
+    def waits_for_deliveries(self) -> bool:
+        """Whether the oldest segment was kept for messages with a delay level, so that only their delivery can free it."""
+        return False
+
     def refusal(self) -> str | None:
         """A reason to refuse sends although this disk has room."""
         return None

@@ -24,6 +24,7 @@ from trmq.broker.services.clients.holds import ANY_QUEUE
 from trmq.broker.services.write.put_hooks import PutRequest
 from trmq.errors import MessageIllegal, RemoteProtocolError
 from trmq.log import Put
+from trmq.log.entries import Queue
 from trmq.message import LITE_OFFSET, LITE_QUEUE, LITE_SINCE, LITE_TOPIC, REVIVE_TOPIC_PREFIX, TRANSACTION_MASK
 from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import Signal, paced
@@ -32,6 +33,7 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.lite import EXPIRATION, EXPIRED, check_lite_topic, lmq_name
 from trmq.wire.pop import MESSAGES_MAX
 
+from .finished import FinishedMessages
 from .index import RETRY_S, Entry, LiteIndex
 from .loans import Loans
 from .subscribers import Subscribers
@@ -85,6 +87,7 @@ class LiteTopics(Feature):
     def _forget(self) -> None:
         """Begin with an empty state, at the start and after each round as a master."""
         self.index = LiteIndex(self.store, self.broker.deleted, self.position_topic, self.kept_since)
+        self.finished = FinishedMessages(self.store, self.index)
         self.subscribers = Subscribers()
         self.loans = Loans()
         self._inherited = math.inf
@@ -103,6 +106,12 @@ class LiteTopics(Feature):
                 "this broker has not indexed the newest messages of its lite topics yet: repeat the request at the master",
                 ResponseCode.SYSTEM_BUSY,
             )
+
+    async def first_unfinished(self, group: str, queue: Queue, limit: int) -> int:
+        """`FinishedMessages.first_unfinished`, or 0 at a broker that cannot read the positions now."""
+        if self.store.index is None or self.store.dispatched < self._inherited:
+            return 0
+        return await self.finished.first_unfinished(group, queue, limit)
 
     def expiration(self, topic: str) -> int:
         """How many minutes after their last message the topic's lite topics expire. Zero or less means never."""

@@ -91,13 +91,14 @@ class Carrier(Feature):
         """Wait until no fault can take the directories that this master has written, and read them. Returns whether that holds for all."""
         service = self.broker.store_service
         end = self._written_to
+        is_safe = False
         with trio.move_on_after(SETTLE_S), suppress(OffsetOutOfRange):  # a new role may truncate the log
             service.request_flush(end)
             await service.flushed.reach(end)
             while self._store.confirm < end:
                 await self._arrival.wait()
-            return not self.broker.unsure() and await self.catch_up()
-        return False
+            is_safe = not self.broker.unsure()
+        return is_safe and await self.catch_up()
 
     async def catch_up(self, *, is_patient: bool = False) -> bool:
         """Bring the table up to date with the dispatched log. Returns False if that is not possible now.
@@ -185,9 +186,11 @@ class Carrier(Feature):
     async def run(self) -> None:
         try:
             async with trio.open_nursery() as self._jobs:
-                await trio.sleep_forever()
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    self._jobs = None  # before the nursery closes
         finally:
-            self._jobs = None
             self._written_to = 0
 
     async def carry(self, owed: Mapping[Key, Unfinished], end: int) -> bool:

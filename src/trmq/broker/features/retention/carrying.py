@@ -5,22 +5,25 @@ Carrying frees a part of the log only if most of that part is finished. A real b
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple
 
+import attrs
 import trio
 
 from trmq.broker.base.queue_unit import QueueUnit, unit_at
 from trmq.broker.base.reading_rule import must_read
+from trmq.broker.features.feature import NOTHING
 from trmq.log import Store
 from trmq.log.base.dispatch import INNER_TAGS
 from trmq.log.base.index_files import UNIT
 from trmq.log.carried.queue import CarriedQueue
 from trmq.log.consumequeue.queue_index import QueueIndex
+from trmq.message import DLQ_PREFIX, SCHEDULE_TOPIC
 from trmq.runtime.pacing import Pace
+from trmq.runtime.signals import paced
 
-from .debts import Key, Unfinished
+from .debts import Debt, Key, Unfinished
 
 MESSAGES_MAX = 500_000
 """The most messages that a broker carries. Each takes about 160 bytes of memory."""
@@ -138,21 +141,63 @@ class _Filling:
             self.units.append(unit)
 
 
-async def is_worth_it(store: Store, owed: Mapping[Key, Unfinished], reach: int, fixed_from: int) -> bool:
+@attrs.define
+class Load:
+    """What the groups still need of the log's oldest part."""
+
+    owed: dict[Key, Unfinished]
+    """Also has each queue with carried messages, so that its finished ones are dropped."""
+    locations: dict[Key, int] = attrs.Factory(dict)
+    """By queue: the lowest log offset at which an owed message is located."""
+    lowest: int = NOTHING
+    fixed_from: int = NOTHING
+    """The lowest location of a message that cannot be carried."""
+    waiting_size: int = 0
+    """The bytes of the dead letters and the delayed messages. These end as copies: they are resent or delivered."""
+    waiting_progress: int = 0
+    """Changes whenever one of them leaves the oldest segment."""
+
+    def add(self, debt: Debt, location: int, end: int, reach: int) -> None:
+        """Count this debt. The oldest segment ends at `end`, and retention would delete the log up to `reach`."""
+        topic, group = debt.holder
+        if not group and (topic == SCHEDULE_TOPIC or topic.startswith(DLQ_PREFIX)):
+            self.waiting_size += debt.size
+            self.waiting_progress += debt.unfinished.first if location < end else 0
+        if location < reach or debt.key in self.owed:
+            self.owed[debt.key] = self.owed.get(debt.key, NOTHING_OWED).join(debt.unfinished)
+            self.locations[debt.key] = min(self.locations.get(debt.key, NOTHING), location)
+        self.lowest = min(self.lowest, location)
+        if not debt.can_carry:
+            self.fixed_from = min(self.fixed_from, location)
+
+    def begins_below(self, key: Key, end: int) -> bool:
+        return self.locations.get(key, NOTHING) < end
+
+
+def present_location(store: Store, debt: Debt) -> int:
+    """At most the debt's location. It may have been carried since the survey, which serves for several segments."""
+    carried = store.carried.get(*debt.key)
+    if carried is None or debt.location >= store.min_phy or carried.offsets[-1] + 1 < store.indexes.known_end(*debt.key):
+        return debt.location
+    return carried.lowest_chunk(debt.unfinished.first)
+
+
+async def is_worth_it(store: Store, load: Load, reach: int) -> bool:
     """Whether the owed messages of the oldest segment should be carried forward.
 
     The answer is yes if they are few. It is also yes for a segment full of them, such as the dead letters of one bad hour, if enough
-    finished messages lie behind it. Retention may delete the log up to `reach`, and nothing from `fixed_from` on can be carried.
+    finished messages lie behind it. Retention may delete the log up to `reach`.
     """
     size = store.log.segment_size
-    reach = min(reach, fixed_from - fixed_from % size)
+    reach = min(reach, load.fixed_from - load.fixed_from % size)
     total, free = store.disk.space(store.config.commit_log_path)
+    scales = _Scales(store, load)
     length = size
     while store.min_phy + size <= reach:
         end = min(store.min_phy + length, reach)
         # The first segment is measured in full: its copies need space before its deletion frees any.
         bytes_max = size * 2 if length == size else (end - store.min_phy) * SHARE_MAX
-        cost = await _cost(store, owed, end, bytes_max)
+        cost = await scales.cost(end, bytes_max)
         if cost is None or (length == size and total > 0 and cost > free // 2):
             return False
         if cost <= (end - store.min_phy) * SHARE_MAX:
@@ -163,23 +208,52 @@ async def is_worth_it(store: Store, owed: Mapping[Key, Unfinished], reach: int, 
     return False
 
 
-async def _cost(store: Store, owed: Mapping[Key, Unfinished], end: int, bytes_max: float) -> int | None:
-    """The bytes that carry the log below `end` forward, or some number above `bytes_max`. None if there are too many messages."""
-    size = 0
-    new = 0
-    pace = Pace()
-    for key, unfinished in owed.items():
-        offset = 0
-        while batch := await must_read(store.disk, partial(next_batch, store, key, unfinished, end, offset), is_patient=False):
-            offset = batch.end
-            size += batch.size
-            new += sum(unit.phy >= store.min_phy for unit in batch.units)
-            if new and store.carried.count + new > MESSAGES_MAX:
+class _Weight(NamedTuple):
+    size: int = 0
+    new: int = 0
+    """The messages that are not carried yet."""
+
+
+class _Scales:
+    """Weighs ever longer parts of the log. It reads a queue only while that may have further owed messages."""
+
+    def __init__(self, store: Store, load: Load) -> None:
+        self._store = store
+        self._load = load
+        self._complete: dict[Key, _Weight] = {}
+        self._pace = Pace()
+
+    async def cost(self, end: int, bytes_max: float) -> int | None:
+        """The bytes that carry the log below `end` forward, or some number above `bytes_max`. None if there are too many messages."""
+        size = 0
+        new = 0
+        async for key in paced(self._load.owed, self._pace):
+            if self._load.begins_below(key, end):
+                weight = self._complete.get(key) or await self._weigh(key, end, bytes_max - size)
+                size += weight.size
+                new += weight.new
+            if new and self._store.carried.count + new > MESSAGES_MAX:
                 return None
             if size > bytes_max:
-                return size
-            if pace.due():
+                break
+        return size
+
+    async def _weigh(self, key: Key, end: int, bytes_max: float) -> _Weight:
+        """Weigh one queue's messages below `end`, but stop at either limit."""
+        store = self._store
+        carried = store.carried.get(*key) or CarriedQueue()
+        find = partial(next_batch, store, key, self._load.owed[key], end)
+        weight = _Weight()
+        offset = 0
+        while weight.size <= bytes_max and weight.new <= MESSAGES_MAX:
+            batch = await must_read(store.disk, partial(find, offset), is_patient=False)
+            if batch is None:
+                break
+            offset = batch.end
+            new = sum(carried.row_of(unit.offset) is None for unit in batch.units)
+            weight = _Weight(weight.size + batch.size, weight.new + new)
+            if self._pace.due():
                 await trio.lowlevel.checkpoint()
-        if pace.due():
-            await trio.lowlevel.checkpoint()
-    return size
+        if not carried and offset >= store.indexes.known_end(*key):
+            self._complete[key] = weight
+        return weight

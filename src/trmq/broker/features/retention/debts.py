@@ -8,7 +8,7 @@ carried forward.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -20,19 +20,21 @@ from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.features.feature import BrokerServices
 from trmq.broker.tables.topics import width
+from trmq.errors import CorruptRecord
 from trmq.log import Store
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE, first_true
 from trmq.log.consumequeue.queue_index import QueueIndex
 from trmq.log.entries import Queue
-from trmq.message import SCHEDULE_TOPIC
+from trmq.message import DLQ_PREFIX, SCHEDULE_TOPIC
 from trmq.runtime.pacing import Pace
 from trmq.runtime.signals import paced
 from trmq.wire.retention import Holder
 
 from .ages import AgeLimit
-from .subscribers import Subscribers, kept_offset
+from .subscribers import Subscribers, kept_offset, parent_topic
 from .terms import FOR_EVER_MS, Terms, terms_of
+from .void import ResentLetters
 
 T = TypeVar("T")
 Key = tuple[str, int]
@@ -108,6 +110,8 @@ class Progresses(NamedTuple):
     """Lets `delayed` follow the deliveries. Call it in each round of the cleaner."""
     popped: Callable[[str, Queue, int], Unfinished | None]
     """By group, queue and the group's offset: what it has not acknowledged. None unless it pops there."""
+    lite: Callable[[str, Queue, int], Awaitable[int]]
+    """By lite group, queue and log offset: the first message that it has not acknowledged, as far as the log below that offset tells."""
 
 
 class Debts:
@@ -120,6 +124,7 @@ class Debts:
         self.subscribers = Subscribers(broker)
         self.first_wanted: Callable[[str, Queue], tuple[int, bool]] = lambda group, queue: (0, False)
         """Passes the fetched messages that a group's filter has rejected. Returns the offset, and whether a further call may go on."""
+        self._resent = ResentLetters(broker)
         self._units: KnownUnits = {}
         """Those that the last survey has read. Most debts stay as they are, so the next one need not read them again."""
 
@@ -162,7 +167,7 @@ class Debts:
                 continue
             try:
                 await self._add_queue(survey, key, terms, known_units, pace)
-            except (Damaged, *UNUSABLE):
+            except (Damaged, CorruptRecord, *UNUSABLE):
                 # Its messages may lie anywhere. The broker builds a damaged queue again from the log, so that must stay.
                 start = self._store.min_phy
                 survey.debts.append(Debt(Holder(topic), key, Unfinished(0), start, start, 0, 0, kept_ms=None, can_carry=False))
@@ -174,7 +179,7 @@ class Debts:
             return
         async for group in paced(self._holders(key[0], terms), pace):
             kept_ms = _age_limit_of(terms, group)
-            unfinished = self._unfinished(group, queue)
+            unfinished = await self._unfinished(group, queue, survey.limit)
             if unfinished.first >= queue.index.max_offset:
                 continue
             find = partial(self._debt, survey, Holder(key[0], group), queue, kept_ms, terms.can_carry, known_units)
@@ -194,7 +199,11 @@ class Debts:
         if terms.kept_ms is not None or topic == SCHEDULE_TOPIC:
             yield ""
 
-    def _unfinished(self, group: str, queue: Queue) -> Unfinished:
+    async def _unfinished(self, group: str, queue: Queue, limit: int) -> Unfinished:
+        if parent_topic(self._broker.groups, group) == queue.topic:
+            return Unfinished(await self.progresses.lite(group, queue, limit))
+        if not group and queue.topic.startswith(DLQ_PREFIX):
+            return Unfinished(await self._resent.first_left(queue))
         if not group:
             return Unfinished(self.progresses.delayed(queue.queue_id) if queue.topic == SCHEDULE_TOPIC else 0)
         offset = kept_offset(self._broker.offsets, group, queue.topic, queue.queue_id)

@@ -17,7 +17,7 @@ from trmq.runtime.signals import paced
 from trmq.wire.retention import Holder
 
 from .carrier import FAILURES, Carrier
-from .carrying import NOTHING_OWED, is_worth_it
+from .carrying import NOTHING_OWED, Load, is_worth_it, present_location
 from .debts import Debts, Key, Survey, Unfinished
 from .holders import Hold, LogSpace
 
@@ -25,6 +25,7 @@ MEASURE_S = 60.0
 """How often the holders are measured while the disk has room."""
 MEASURE_SHARE = 0.02
 """Surveys that only measure take at most this share of the time."""
+DRAINING_S = 10.0
 HOLDERS_MAX = 20
 """Reports name at most this many holders: those that hold the most bytes."""
 
@@ -45,6 +46,10 @@ class OwedMessages:
         """The `_inputs` of that survey."""
         self._blocked_below = 0
         """If debts have kept the oldest segment in this round: its end."""
+        self._waiting: Holder | None = None
+        """If a feature's records have kept the oldest segment in this round: their topic."""
+        self._waiting_progress = 0
+        self._drained_at = -inf
         self._measured_at = -inf
         self._measure_took_s = 0.0
         self._kept_from = 0
@@ -60,7 +65,12 @@ class OwedMessages:
     def begin_round(self) -> None:
         self._survey = None
         self._blocked_below = 0
+        self._waiting = None
         self.debts.progresses.note_delayed()
+
+    def kept_by(self, topic: str) -> None:
+        """Note for the reports that the waiting records of this system topic keep the oldest segment."""
+        self._waiting = Holder(topic)
 
     def _inputs(self) -> tuple[object, ...]:
         """What a survey depends on, besides queues and offsets: the role, the deletions, the settings and the rules."""
@@ -88,30 +98,46 @@ class OwedMessages:
         survey = await self._surveyed()
         if end > survey.limit:
             return False
-        owed: dict[Key, Unfinished] = dict.fromkeys(self._store.carried.keys(), NOTHING_OWED)
-        lowest = fixed_from = NOTHING
+        carried = self._store.carried
+        load = Load(dict.fromkeys(carried.keys(), NOTHING_OWED))
         async for debt in paced(survey.debts):
-            if debt.location < reach or debt.key in owed:
-                owed[debt.key] = owed.get(debt.key, NOTHING_OWED).join(debt.unfinished)
-            lowest = min(lowest, debt.location)
-            if not debt.can_carry:
-                fixed_from = min(fixed_from, debt.location)
-        must_carry = lowest < end
-        if must_carry and not await self._can_carry(owed, min(reach, survey.limit), fixed_from):
+            load.add(debt, present_location(self._store, debt), end, reach)
+        must_carry = load.lowest < end
+        if must_carry and not await self._can_carry(load, min(reach, survey.limit)):
             self._blocked_below = end
+            await self._carry(load, 0)  # this only drops finished messages, which count against the limit of carried ones
             return False
-        if not (must_carry or self._store.carried.count):
+        if not (must_carry or carried.count):
             return True
         # Without a debt in this segment, the call only drops carried messages that are finished. The segment need not wait for that.
-        if not await self._carrier.carry(owed, end) and must_carry:
+        if not await self._carry(load, end) and must_carry:
+            self._blocked_below = end
             return False
         # The survey counts on the table's chunks. If those of a former master are not committed, the survey counts on too much.
         return await self._carrier.settled() or not (must_carry or self._broker.unsure())
 
-    async def _can_carry(self, owed: dict[Key, Unfinished], reach: int, fixed_from: int) -> bool:
+    async def _can_carry(self, load: Load, reach: int) -> bool:
         with suppress(*FAILURES):
-            return self._is_working_master() and await is_worth_it(self._store, owed, reach, fixed_from)
+            return self._is_working_master() and not self._is_draining(load) and await is_worth_it(self._store, load, reach)
         return False
+
+    def _is_draining(self, load: Load) -> bool:
+        """Whether waiting messages fill the disk, and are leaving the oldest segment. To carry them first would need their space twice."""
+        store = self._store
+        if load.waiting_progress != self._waiting_progress:
+            self._waiting_progress = load.waiting_progress
+            self._drained_at = trio.current_time()
+        is_full_of_them = not store.writable and 2 * load.waiting_size > store.max_phy - store.min_phy
+        return is_full_of_them and trio.current_time() < self._drained_at + DRAINING_S
+
+    async def _carry(self, load: Load, end: int) -> bool:
+        """Carry the owed messages below `end`, and drop the finished ones. Only the queues that have such messages are read."""
+        changing: dict[Key, Unfinished] = {}
+        async for key, owed in paced(load.owed.items()):
+            carried = self._store.carried.get(*key)
+            if load.begins_below(key, end) or (carried is not None and carried.offsets[0] < owed.first):
+                changing[key] = owed
+        return await self._carrier.carry(changing, end)
 
     # --- reports
 
@@ -122,7 +148,7 @@ class OwedMessages:
         if self._survey is None and len(store.log.segments) > 1:
             pause_s = MEASURE_S if self._cleaner.level is Pressure.NONE else 0
             if began < self._measured_at + max(pause_s, self._measure_took_s / MEASURE_SHARE):
-                self.blocker = None
+                self.blocker = self._waiting
                 return
             await self._surveyed()
         holds = await self._holds() if self._survey is not None else []
@@ -163,10 +189,9 @@ class OwedMessages:
                 hold.age_ms = await self._age_ms(hold.first_phy)
                 if space.is_named(hold, config.reserve_ms):
                     named.append((self._held_bytes(hold, space), hold.holder))
-        blocker = max(blockers, key=lambda hold: hold.size, default=None)
-        if blocker is not None and (self._cleaner.level is Pressure.FORCE or not store.writable):
-            named.append((store.max_phy - store.min_phy, blocker.holder))
-        self.blocker = None if blocker is None else blocker.holder
+        self.blocker = max(blockers, key=lambda hold: hold.size).holder if blockers else self._waiting
+        if self.blocker is not None and (self._cleaner.level is Pressure.FORCE or not store.writable):
+            named.append((store.max_phy - store.min_phy, self.blocker))
         self._kept_from = kept_from
         self.held = {}
         self._held_by_topic = {}

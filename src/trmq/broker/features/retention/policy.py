@@ -9,6 +9,8 @@ from trmq.broker.features.feature import BrokerServices, Features
 from trmq.broker.services.fitness.reserve import Reserve
 from trmq.broker.tables.log_start import LogStart
 from trmq.log.durability.retention_policy import RetentionPolicy
+from trmq.message import SCHEDULE_TOPIC
+from trmq.wire.retention import Holder
 
 from .carrier import Carrier
 from .elsewhere import Elsewhere
@@ -85,7 +87,10 @@ class BrokerRetention(RetentionPolicy):
             feature.disk_is_filling()
 
     async def kept_from(self, wanted: int) -> int:
-        return min([await feature.kept_from(wanted) for feature in self._features])
+        kept_from, topic = min([(await feature.kept_from(wanted), feature.topic) for feature in self._features])
+        if topic and kept_from < self._broker.store.log.segments[0].end:
+            self._owed.kept_by(topic)
+        return kept_from
 
     async def may_remove(self, end: int, reach: int) -> bool:
         """A master decides for its group. A slave follows it, and decides by itself only to make room for an election."""
@@ -93,10 +98,19 @@ class BrokerRetention(RetentionPolicy):
         if not self._decided_as_slave:
             if not self._elsewhere.lets_delete(needs_room=self._is_filling or end <= self._slave_needs_below):
                 return False
-            return self._log_start.master_may_remove() and await self._owed.release(end, reach) and await self._features.copied_out(end)
+            return self._log_start.master_may_remove() and await self._owed.release(end, reach) and await self._copied_out(end)
         if await self._log_start.master_has_removed(end):
             return await self._carrier.catch_up()
         return self._log_start.blocks_elections() and await self._is_finished(end, reach)
+
+    async def _copied_out(self, end: int) -> bool:
+        """Ask each feature, also after one has refused. Returns whether all let the log below `end` go."""
+        refusing = [feature for feature in self._features if not await feature.copied_out(end)]
+        for feature in refusing:
+            # A feature that is still copying needs no operator.
+            if feature.cannot_copy_out:
+                self._owed.kept_by(feature.topic)
+        return not refusing
 
     async def _is_finished(self, end: int, reach: int) -> bool:
         """Whether a slave's own tables show that nothing below `end` is owed, or waits."""
@@ -116,6 +130,9 @@ class BrokerRetention(RetentionPolicy):
     def why_kept(self) -> str:
         blocker = self._owed.blocker
         return "" if blocker is None else f"{blocker}: {blocker.remedy()}"
+
+    def waits_for_deliveries(self) -> bool:
+        return self._owed.blocker == Holder(SCHEDULE_TOPIC)
 
     async def after_round(self) -> None:
         self._reserve.keep_descriptors()

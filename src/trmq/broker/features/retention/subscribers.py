@@ -22,6 +22,7 @@ from trmq.broker.tables.topics import TopicTable
 from trmq.common import client_times
 from trmq.message import DLQ_PREFIX, RETRY_PREFIX
 from trmq.runtime.signals import paced
+from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import is_system_group
 from trmq.wire.retention import TRIAL_GROUP_PREFIX, UNTIL_READ, RetentionRule
 
@@ -43,6 +44,12 @@ def can_be_owed(group: str) -> bool:
 def is_listed(key: str) -> bool:
     """Whether other broker groups need to know this `topic@group`. Each keeps a group's retries without being told."""
     return not key.startswith(RETRY_PREFIX) and can_be_owed(key.rpartition("@")[2])
+
+
+def parent_topic(groups: GroupTable, group: str) -> str | None:
+    """The topic whose lite topics this group reads, if any. That binding is its subscription."""
+    config = groups.get(group)
+    return None if config is None else config.attributes.get(BIND_TOPIC)
 
 
 def is_kept_for(topics: TopicTable, group: str, topic: str) -> bool:
@@ -137,6 +144,10 @@ class Subscribers:
             topic, _, group = key.rpartition("@")
             if not self._runs_without(group, topic):
                 found.setdefault(topic, []).append(group)
+        groups = self._broker.groups
+        async for group in paced(list(groups.table)):
+            if parent := parent_topic(groups, group):
+                found.setdefault(parent, []).append(group)
         return found
 
     async def _own_keys(self) -> dict[str, None]:

@@ -41,9 +41,10 @@ def terms_of(topics: TopicTable, groups: GroupTable, topic: str, subscribers: Se
         return Terms(kept_ms=brokers_ms)
     if is_system_topic(topic) or is_compacted(config):
         return Terms()
-    # A subscription to a lite topic ends with its client, and lite consumers find their messages through the key index.
+    # Nobody may ever subscribe to a lite topic again, and its messages cannot be carried: consumers find them through the key index.
     if config is not None and not takes_retention(config):
-        return Terms(kept_ms=brokers_ms, can_carry=False)
+        groups_owed = list(dict.fromkeys(subscribers))
+        return Terms(groups_owed, expiry_ms=brokers_ms, kept_ms=None if groups_owed else brokers_ms, can_carry=False)
     rule = NO_RULE if config is None or topic in topics.mappings else RetentionRule.of(config.attributes)
     owed_to = [group for group in dict.fromkeys([*subscribers, *_retrying(groups, topic)]) if group not in rule.groups]
     has_group = bool(owed_to or rule.groups)

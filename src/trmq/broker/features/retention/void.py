@@ -5,13 +5,18 @@ The evidence always lies later in the log than the message, or than its last chu
 
 from __future__ import annotations
 
+from functools import partial
+
 import trio
 
+from trmq.broker.base.queue_unit import unit_at
 from trmq.broker.base.reading_rule import must_read
 from trmq.broker.features.feature import BrokerServices
 from trmq.common.record import decode_record
+from trmq.log.entries import Queue
 from trmq.log.index.key_index import QUERY_MAX
 from trmq.message import DLQ_PREFIX, REAL_TOPIC, RETRY_PREFIX, RETRY_TOPIC, SCHEDULE_TOPIC, UNIQ_KEY, StoredMessage, encode_host, message_id
+from trmq.runtime.pacing import Pace
 from trmq.wire.dead_letter import Original, resend_topics
 
 
@@ -25,6 +30,36 @@ async def is_void(broker: BrokerServices, message: StoredMessage) -> bool:
         if broker.deleted.covers(topic, message.phy_offset):
             return True
     return topic.startswith(RETRY_PREFIX) and broker.deleted.drops_retry(message.properties.get(RETRY_TOPIC, topic), message.phy_offset)
+
+
+class ResentLetters:
+    """Tells how far a queue of dead letters has been resent. It remembers that, so that it looks each letter up once."""
+
+    def __init__(self, broker: BrokerServices) -> None:
+        self._broker = broker
+        self._truncations = 0
+        self._resent_below: dict[int, int] = {}
+        """By `Queue.number`: a queue offset."""
+
+    async def first_left(self, queue: Queue) -> int:
+        """The offset of the first letter that was not resent. May raise `Damaged`, `CorruptRecord`, or one of `UNUSABLE`."""
+        store = self._broker.store
+        if (truncations := self._broker.store_service.durability.truncations) != self._truncations:  # some copies may be gone
+            self._truncations = truncations
+            self._resent_below = {}
+        known = self._resent_below
+        offset = known.get(queue.number, 0)
+        pace = Pace()
+        while (offset := max(offset, queue.index.min_offset)) < queue.index.max_offset:
+            unit = await must_read(store.disk, partial(unit_at, queue.index, offset), is_patient=False)
+            record = await must_read(store.disk, partial(store.record, unit.phy, unit.size), is_patient=False)
+            if record is not None and not await _was_resent(self._broker, decode_record(record, check_crc=False)):
+                break
+            offset += 1
+            known[queue.number] = offset
+            if pace.due():
+                await trio.lowlevel.checkpoint()
+        return offset
 
 
 async def _was_resent(broker: BrokerServices, letter: StoredMessage) -> bool:

@@ -122,6 +122,8 @@ class TimerService(Feature):
         self._holds_up = False
         """Retention waits for copies."""
         self._record_size = 0
+        self._lap = 0, -1
+        """The log's end and the number of deliveries when this master last began to roll all timers once."""
         """The mean size of the newest timers, as of the last time that retention wanted copies."""
         self._progressed = Signal()
         """Set when a progress record is dispatched."""
@@ -325,8 +327,10 @@ class TimerService(Feature):
             self._scans.notify_all()
             worker.roll_below = self._roll_below
             # While the disk is too full for deliveries, the worker writes only if retention waits for its copies to free space.
-            may_write = self._store.may_deliver or self._holds_up
-            wake_at = await worker.step(known_at) if may_write else known_at + SPACE_RETRY_S
+            if self._store.may_deliver:
+                wake_at = await worker.step(known_at)
+            else:
+                wake_at = min(await worker.roll_only() if self._holds_up else inf, known_at + SPACE_RETRY_S)
             if wake_at <= known_at:
                 await trio.lowlevel.checkpoint()
                 continue
@@ -394,11 +398,19 @@ class TimerService(Feature):
             self.roll(self._store.log.segments[0].end)
 
     def _rolls_free_space(self) -> bool:
-        """Whether the pending timers take at most half of the log. Otherwise a full disk would have them copied round and round."""
+        """Whether the pending timers take at most half of the log. Otherwise a full disk would have them copied round and round.
+
+        But if deliveries pause, nothing else can free space. All timers are then rolled once, which frees the delivered ones among them.
+        """
         store = self._store
         if self.pending is None or self._service.cleaner.level is not Pressure.FORCE:
             return True
-        return 2 * len(self.pending) * self._record_size <= store.max_phy - store.min_phy
+        if 2 * len(self.pending) * self._record_size <= store.max_phy - store.min_phy:
+            return True
+        lap_end, delivered = self._lap
+        if not store.may_deliver and store.min_phy >= lap_end and self.outlet.delivered != delivered:
+            self._lap = store.max_phy, self.outlet.delivered
+        return not store.may_deliver and store.min_phy < self._lap[0]
 
     def _measure_record(self) -> None:
         with suppress(Damaged, *UNUSABLE):
@@ -422,6 +434,7 @@ class TimerService(Feature):
             while await loaded(store.disk, partial(self._needed_from, None)) < end:
                 await loaded(store.disk, self._measure_record)
                 self._holds_up = self._rolls_free_space()
+                self.cannot_copy_out = not self._holds_up
                 if not self._holds_up:
                     return False
                 self.roll(end)

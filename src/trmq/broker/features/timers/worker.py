@@ -106,13 +106,18 @@ class Worker:
                 if (first := agenda.first()) is not None:
                     wake_at = min(wake_at, known_at + (first[0] - now_ms) / 1000)
         wake_at = min(wake_at, await self._forget_cancels(), await self._retry_owed())
+        return min(wake_at, await self.roll_only())
+
+    async def roll_only(self) -> float:
+        """The part of `step` that delivers nothing."""
+        pending = self._pending
         try:
-            wake_at = min(wake_at, await self._roll())
+            wake_at = await self._roll()
         # The rolls wait for the repair, and retention waits for them. The deliveries go on.
         except Damaged:
-            wake_at = min(wake_at, trio.current_time() + OWED_RETRY_S)
+            wake_at = trio.current_time() + OWED_RETRY_S
         if await self._redate():
-            wake_at = known_at
+            wake_at = -inf
         # Retention waits for the oldest file. It goes by the floor in the log, which is behind the floor in memory.
         holds_up = self.roll_below > self._store.min_phy and pending.floor() != pending.progress.floor
         if holds_up:

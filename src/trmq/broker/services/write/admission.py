@@ -13,6 +13,7 @@ from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.host import WouldBlock
 from trmq.log import StoreService
+from trmq.log.base.retention import may_resend
 from trmq.message import RETRY_PREFIX, UNIT, UNIT_SUBSCRIPTION, WRITE
 from trmq.replica.standing.assignment import Failover
 from trmq.replica.standing.group_file import GroupFile
@@ -91,6 +92,22 @@ class Admission:
                 "the failed message is not taken back, because this SYNC_MASTER has no slave now, and a promotion would lose it: keep the "
                 "message; start a slave, or give this broker the role ASYNC_MASTER"
             )
+            raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
+
+    def check_room_for_retry(self) -> None:
+        """Refuse the copy of a failed message while retries fill the disk. Its consumer then keeps the message.
+
+        The broker is delivering the oldest retries to free their file. If each of them came back, the disk would fill up completely.
+        """
+        if self._service.store.deliver_below:
+            remark = "the failed message is not taken back now, because waiting retries fill the disk: keep the message, and try again"
+            raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
+
+    def check_room_for_resend(self) -> None:
+        """Refuse the resend of a dead letter before it would stop the slaves."""
+        store = self._service.store
+        if not store.writable and not may_resend(store.config, store.disk.usage(store.config.commit_log_path)):
+            remark = "the disk is too full for further resent messages: let the group finish the earlier ones, or free some space"
             raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
 
     def wait_for_index(self) -> None:

@@ -37,7 +37,7 @@ def permitted_record(
     if not guard.limits(command):
         return view
     queue = opened.store.queue(message.topic, message.queue_id)
-    if queue is None or not queue.stored_from <= message.queue_offset < queue.max_offset:
+    if queue is None or not queue.kept_from <= message.queue_offset < queue.max_offset:
         return None
     if (unit := queue.unit(message.queue_offset)) is None or unit[0] != offset:
         return None

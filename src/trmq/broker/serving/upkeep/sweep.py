@@ -214,8 +214,8 @@ class Sweep:
         places = [
             (queue, at) for queue_id, at in table.table[key].items() if (queue := self._opened.store.queue(topic, queue_id)) is not None
         ]
-        has_missed = any(at < queue.stored_from for queue, at in places)
-        points_at_nothing = all(at < queue.stored_from or queue.stored_from == queue.max_offset for queue, at in places)
+        has_missed = any(at < queue.kept_from for queue, at in places)
+        points_at_nothing = all(at < queue.kept_from or queue.kept_from == queue.max_offset for queue, at in places)
         return points_at_nothing and (has_missed or needs_room)
 
     # --- topics
@@ -291,7 +291,7 @@ class Sweep:
 
     def _is_empty(self, topic: str) -> bool:
         """Whether no queue of the topic has a stored message. `next_offset` also counts the messages that are not committed yet."""
-        return all(queue.index.stored_from >= queue.next_offset for queue in self._queues(topic))
+        return all(queue.index.kept_from >= queue.next_offset for queue in self._queues(topic))
 
     async def _remove_topics(self, topics: list[str]) -> None:
         """Remove those of these topics that are still unused and empty, with their offsets.

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from trmq.broker.features.pop.progress import Place
 from trmq.broker.serving.handlers.consume.offset import keep_offsets
 from trmq.broker.state.round import Round
+from trmq.broker.tables.groups import PATH as GROUPS_PATH
 from trmq.errors import RemoteProtocolError
 from trmq.remoting import Answer, Connection, Job
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
+from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.retention import UNTIL_READ, EndSubscription, EndSubscriptionResponse, GetSubscribersResponse, RetentionRule
 
 
@@ -51,5 +55,18 @@ async def _end(round_: Round, command: Command, group: str, topic: str) -> bytes
             round_.opened.pops.table.drop(Place(group, topic, queue_id))
         offsets.forget(f"{topic}@{group}", as_new=True)
         await keep_offsets(round_.changes)
-        round_.opened.store_service.cleaner.wake()
-    return encode_response(command, ResponseCode.SUCCESS, EndSubscriptionResponse(has_subscribed))
+    was_bound = await _unbind(round_, group, topic)
+    round_.opened.store_service.cleaner.wake()
+    return encode_response(command, ResponseCode.SUCCESS, EndSubscriptionResponse(has_subscribed or was_bound))
+
+
+async def _unbind(round_: Round, group: str, topic: str) -> bool:
+    """Remove the attribute by which a group reads the lite topics of this topic. Returns whether it had that."""
+    groups = round_.broker.groups
+    config = groups.get(group)
+    if config is None or config.attributes.get(BIND_TOPIC) != topic:
+        return False
+    attributes = {name: value for name, value in config.attributes.items() if name != BIND_TOPIC}
+    groups.update(replace(config, attributes=attributes))
+    await round_.changes.confirmed(GROUPS_PATH)
+    return True

@@ -286,6 +286,9 @@ def _move(opened: OpenStore, one: Subscriber, name: str, option: OffsetOption) -
         opened.batcher.commit_soon()
         lite.loans.drop(loan_place(group, topic, name))
         lite.wake(group, topic, name)
+        if position is not None and target < position:
+            lite.finished.forget(group)
+            opened.broker.offsets.needed_again.add(topic)
 
 
 # --- pop

@@ -371,6 +371,9 @@ def _send_general(
     if is_retry_copy:
         properties.pop(WAIT, None)
         round_.admission.check_slave_for_retry()
+        round_.admission.check_room_for_retry()
+    if topic.startswith(RETRY_PREFIX) and not header.reconsume_times:
+        round_.admission.check_room_for_resend()
     if properties.get(WAIT) != "false":
         round_.admission.check_replicas()
     if PRIORITY in properties:

@@ -135,6 +135,7 @@ def _take_back(round_: Round, conn: Connection, command: Command, *, at_once: bo
     round_.admission.check_replicas()
     if not command.body:  # Go 2.1.0 attaches the message. After a refusal, it would keep it only in its memory.
         round_.admission.check_slave_for_retry()
+        round_.admission.check_room_for_retry()
     if group.retry_queue_nums > 0:
         _create_retry_topic(broker, header, group.retry_queue_nums, needs_write=can_go_elsewhere)
     view = _record(opened, conn, command, header)
