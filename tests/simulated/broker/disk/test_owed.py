@@ -458,3 +458,27 @@ async def test_a_slave_with_a_smaller_disk_has_its_master_delete_finished_files(
         await trio.sleep(10)
         await busy_day(await two.client(), 100)
         assert two.lab.brokers["a1"].store.min_phy > 0
+
+
+@pytest.mark.parametrize("how", ["kill", "power"])
+async def test_a_restart_keeps_the_lease_of_a_carried_message(autojump_clock, how):
+    async with running(world := World(7), **EXPIRING) as lab:
+        client = await lab.client()
+        await define(client)
+        await client.send("T", b"long job")
+        assert len(await popping.pop(client, invisibleTime=3_000_000)) == 1
+        for _ in range(30):
+            await client.send("T", bytes(20_000))
+            (one,) = await popping.pop(client)
+            await popping.ack(client, one)
+            await trio.sleep(1)
+        await trio.sleep(30)
+        last_snapshot_below = lab.broker.store.max_phy
+        await add_files(client, 5)
+        await trio.sleep(30)
+        assert lab.broker.store.min_phy > last_snapshot_below
+        world.host("broker").crash(how)
+    async with running(world, **EXPIRING) as lab:
+        await trio.sleep(5)
+        assert await popping.pop(await lab.client()) == []
+        assert lab.broker.offsets.query("g", "T", 0) == 0

@@ -197,6 +197,10 @@ class Pops(Feature):
         self._loading.reset()
         super().stop()
 
+    async def copied_out(self, end: int) -> bool:
+        """Keep the leases of messages that are carried forward, or lie in later files. They are unknown until the journal is read."""
+        return self._loading.is_done and await self._snapshots.renew_below(end)
+
     # --- as a slave that stands in
 
     def begin_as_slave(self, lacks_master: Callable[[], bool]) -> None:

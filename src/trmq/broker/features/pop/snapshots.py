@@ -6,12 +6,17 @@ The queue offset at which the last complete snapshot begins is stored as the con
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 
 import trio
 
+from trmq.broker.base.reading_rule import must_read
 from trmq.broker.features.feature import BrokerServices
+from trmq.errors import OffsetOutOfRange
 from trmq.host import WouldBlock
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
+from trmq.runtime.signals import Broadcast
 
 from .journal import QUEUE_ID, READER, UNWRITABLE, restated
 from .journal_writer import JournalWriter
@@ -22,6 +27,8 @@ SNAPSHOT_S = 10.0
 """A snapshot follows a change after this time. Each lease adds a millisecond."""
 SNAPSHOT_RECORDS = 20_000
 """A snapshot comes sooner after so many records of the journal. Each lease and each `Progress` adds one."""
+RENEW_S = 5.0
+"""How long a round of retention waits for a snapshot, and then for its flush."""
 
 # The limits of one step: so many `Progress`, or so many spans of one.
 STATES_A_STEP = 64
@@ -44,6 +51,11 @@ class Snapshots:
         self._writer = writer
         self._due = due
         self._on_written = on_written
+        self._service = broker.store_service
+        self._ended = Broadcast()
+        """Notified after each attempt."""
+        self._refusals = 0
+        """How many attempts could not be written, as on a disk without any room."""
 
     def count_from(self, journal_end: int) -> None:
         """Count the records for the first snapshot of a round from this queue offset."""
@@ -52,6 +64,38 @@ class Snapshots:
     def hurry(self) -> None:
         """Let the next snapshot skip its pause."""
         self._due.urgent.set()
+
+    async def renew_below(self, end: int) -> bool:
+        """Replace the last snapshot if it begins below log offset `end`. Returns whether retention may delete that part of the log.
+
+        It also may if no snapshot can be written. Only a deletion can then make room, and lost leases cost only repeats.
+        """
+        if not self._states.table:
+            return True
+        refusals = self._refusals
+        with trio.move_on_after(RENEW_S) as waited:
+            while self._refusals == refusals and await must_read(self._store.disk, partial(self._begins_below, end)):
+                self._due.wanted.set()
+                self.hurry()
+                await self._ended.wait()
+        if waited.cancelled_caught:
+            return False
+        # This wait has a limit too, because the flush may need free space. And a new role may truncate the log meanwhile.
+        with trio.move_on_after(RENEW_S), suppress(OffsetOutOfRange):
+            written = self._store.max_phy
+            self._service.request_flush(written)
+            await self._service.flushed.reach(written)
+        return True
+
+    def _begins_below(self, end: int) -> bool:
+        """Whether the next reader of the journal needs a record below log offset `end`."""
+        topic = self._writer.journal.topic
+        start = self._offsets.query(READER, topic, QUEUE_ID) or 0
+        queue = self._store.queue(topic, QUEUE_ID)
+        if queue is None or start >= queue.max_offset:
+            return False
+        first = queue.unit(start)
+        return first is None or first[0] < end
 
     async def run(self) -> None:
         """Take a snapshot some time after each change, and move the offset of `READER` to its start. Never returns."""
@@ -69,9 +113,12 @@ class Snapshots:
             due.urgent.clear()
             try:
                 await self._write_all()
-            except (WouldBlock, *UNWRITABLE):
+            except (WouldBlock, *UNWRITABLE) as error:
                 # The log is blocked, or the disk is full. Begin again after a pause.
                 self._batcher.commit_soon()
+                if not isinstance(error, WouldBlock):
+                    self._refusals += 1
+                    self._ended.notify_all()
                 await trio.sleep(SPACE_RETRY_S)
                 due.wanted.set()
                 continue
@@ -83,6 +130,7 @@ class Snapshots:
                 self._states.forget_spans_before(start)
             # This snapshot has made up for the earlier gaps, but not for those that arose while it was written.
             journal.gaps -= gaps_before
+            self._ended.notify_all()
 
     async def _write_all(self) -> None:
         """Write all leases to the journal again, in steps. Raises `WouldBlock`, or one of `UNWRITABLE`.
