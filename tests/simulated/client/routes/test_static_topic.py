@@ -12,6 +12,8 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 import trmq
+from simulated.broker.harness import bodies, numbers
+from simulated.broker.pair import Pair
 from simulated.client.lab import pair, running, take
 from simulated.client.static_rig import QUEUE, QUEUES, created, send, three_parts
 from trmq.broker.tables import mappings
@@ -201,3 +203,25 @@ def test_a_topic_gets_the_queues_of_a_mapping_that_was_saved_before_it() -> None
     saved.update(queues("S", 4), QueueMapping("S", "a", total_queues=1, hosted_queues={0: [Part("a", 0, 3)]}))
     loaded.load_mappings(b"".join(saved.encode_mappings()))
     assert (loaded.get("S"), loaded.mappings) == (saved.get("S"), saved.mappings)
+
+
+async def test_a_pull_of_an_older_part_waits_before_a_message_that_only_another_member_wants(autojump_clock: MockClock) -> None:
+    async def pull(client, tags: str, offset: int) -> tuple[list[bytes], int]:
+        answer = await client.pull("S", offset, subscription=tags)
+        return bodies(answer), numbers(answer)[1]
+
+    async with running("a", "b") as lab, lab.connect() as mq, mq.producer() as producer:
+        operator = await created(lab)
+        await operator.move("b")
+        for tag in "paid", "other", "refunded", "paid":
+            await producer.send("S", tag, tag=tag, queue=QUEUE)
+        await operator.move("a")
+        old = await Pair(lab).client("a", "old")
+        new = await Pair(lab).client("a", "new")
+        await old.heartbeat("g", {"S": "paid"})
+        await new.heartbeat("g", {"S": "paid || refunded"})
+        assert await pull(old, "paid", 10_000) == ([b"paid"], 10_002)
+        assert await pull(old, "paid", 10_001) == ([], 10_002)
+        assert await pull(old, "paid", 10_002) == ([], 10_002)
+        assert await pull(new, "paid || refunded", 10_002) == ([b"refunded", b"paid"], 10_004)
+        assert await pull(old, "paid", 10_004) == ([], 20_000)

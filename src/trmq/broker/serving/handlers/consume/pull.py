@@ -152,7 +152,7 @@ def _logical(round_: Round, conn: Connection, command: Command, header: PullMess
     if parts[place] is last:
         return PartPull.of(header, last)
     subscription = check(opened, replace(header, queue_id=last.queue_id), conn)
-    return Job(partial(pull_older, round_, command, header, subscription, parts[place:]))
+    return Job(partial(pull_older, round_, command, header, subscription, parts[place:], last.queue_id))
 
 
 def _announced_long_sql(broker: BrokerProcess, header: PullMessage) -> bool:

@@ -14,12 +14,14 @@ from collections.abc import Sequence
 import trio
 from msgspec.structs import asdict, replace
 
+from trmq.broker.services.clients.contest import Contest, RetryContest, own_part
 from trmq.broker.services.clients.subscription import Subscription
 from trmq.broker.serving.static_topics.parts import forward, proof
 from trmq.broker.state.round import Round
+from trmq.common.message_filter import ALL_TAGS, TAG
 from trmq.errors import RemoteProtocolError, RemoteRefused
 from trmq.host import Buffer
-from trmq.log import Store
+from trmq.log import Pull, PullStatus, Store
 from trmq.wire.bodies.mapping import Part
 from trmq.wire.codes import RequestCode, ResponseCode
 from trmq.wire.command import Command, encode_response, fields_of
@@ -29,6 +31,12 @@ from trmq.wire.trail import trail_from
 
 NOTHING = frozenset({ResponseCode.PULL_NOT_FOUND, ResponseCode.PULL_RETRY_IMMEDIATELY, ResponseCode.PULL_OFFSET_MOVED})
 """The codes of a pull that was served, but has no messages."""
+OWN_CODES = {
+    PullStatus.FOUND: ResponseCode.SUCCESS,
+    PullStatus.NO_MATCHED_MESSAGE: ResponseCode.PULL_RETRY_IMMEDIATELY,
+    PullStatus.OFFSET_FOUND_NULL: ResponseCode.PULL_NOT_FOUND,
+}
+"""The response code for each status of `own_part`."""
 UNDECIDED_S = 0.5
 """How long a long poll waits at the end of a part while the next part has no logical offsets."""
 
@@ -84,8 +92,13 @@ def check_end(store: Store, header: PullMessage) -> None:
         )
 
 
-async def pull_older(round_: Round, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part]) -> bytes:
-    """Pull from `parts[0]`. At its end, the answer sends the consumer on to `parts[1]`, if there is one."""
+async def pull_older(
+    round_: Round, command: Command, header: PullMessage, subscription: Subscription, parts: Sequence[Part], queue_id: int
+) -> bytes:
+    """Pull from `parts[0]`. At its end, the answer sends the consumer on to `parts[1]`, if there is one.
+
+    `queue_id` is the physical queue of this broker's own part.
+    """
     part = parts[0]
     offset = parts[0].physical(header.queue_offset)
     asked = replace(
@@ -95,6 +108,9 @@ async def pull_older(round_: Round, command: Command, header: PullMessage, subsc
         subscription=subscription.data.sub_string,
         expression_type=subscription.kind,
     )
+    if subscription.contest is not None:
+        # Only this broker knows the filter of this puller. So it fetches all messages, without inner batches, and chooses itself.
+        asked = replace(asked, subscription=ALL_TAGS, expression_type=TAG, max_msg_bytes=None)
     fields = fields_of(asked) | proof(command, header.last_read, parts)
     answer = await forward(round_, header.topic, part, RequestCode.PULL_MESSAGE, fields)
     code = answer.code
@@ -103,6 +119,16 @@ async def pull_older(round_: Round, command: Command, header: PullMessage, subsc
         raise RemoteRefused(code, f"{part.bname}: {answer.remark}")
     told = answer.header(Response)
     to = told.next_begin_offset + delta
+    body = answer.body
+    remark = answer.remark
+    if code == ResponseCode.SUCCESS and subscription.contest is not None:
+        own, waits = _own_part(body, told, offset, subscription.contest)
+        if waits:  # the status knows only this broker's part, all of which waits too
+            round_.broker.disputes.note_wait(header.consumer_group, header.topic, queue_id, 0)
+        code = OWN_CODES[own.status]
+        to = own.next_offset + delta
+        body = b"".join(own.slices)
+        remark = own.status
     if answer.remark == OTHER_HISTORY and header.commit_offset > 0:
         to = min(to, header.commit_offset)  # its unfinished messages may be in an earlier part
     # The consumer has reached the end of this part. It goes on in the next one, or waits until that has logical offsets.
@@ -115,7 +141,23 @@ async def pull_older(round_: Round, command: Command, header: PullMessage, subsc
             to = header.queue_offset
             if header.sys_flag & PULL_SUSPEND:
                 await trio.sleep(UNDECIDED_S)
-    elif code == ResponseCode.PULL_NOT_FOUND and header.sys_flag & PULL_SUSPEND:  # the group is paused there, and would ask again at once
+    elif code == ResponseCode.PULL_NOT_FOUND and header.sys_flag & PULL_SUSPEND:
+        # The group is paused there, or the next message is another member's. The consumer would ask again at once.
         await trio.sleep(UNDECIDED_S)
     logical = Response(0, to, told.min_offset + delta, max(told.max_offset + delta, parts[-1].logic_offset), delta)
-    return encode_response(command, code, logical, remark=answer.remark, body=answer.body)
+    return encode_response(command, code, logical, remark=remark, body=body)
+
+
+def _own_part(records: Buffer, told: Response, start: int, contest: Contest | RetryContest) -> tuple[Pull, bool]:
+    """`own_part` for the answer of another broker."""
+    found = Pull(
+        status=PullStatus.FOUND,
+        next_offset=told.next_begin_offset,
+        min_offset=told.min_offset,
+        max_offset=told.max_offset,
+        slices=[memoryview(records)],
+        size=len(records),
+        count=told.next_begin_offset - start,
+        last_phy=-1,
+    )
+    return own_part(found, start, contest)
