@@ -141,6 +141,7 @@ class Round:
         broker.registration.begin_round(config)
         broker.housekeeping.offset_watch.begin_again()
         broker.disputes.begin_round(is_master=not broker.is_slave)
+        broker.disputes.unheard.begin_round(nursery)
         nursery.start_soon(broker.disputes.run, lambda: self.replication.link_is_up)
         opened.elsewhere.begin_round()
         if not broker.is_slave:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import pytest
 import trio
@@ -10,13 +11,16 @@ import trio
 from simulated.broker.harness import OLD, YOUNG, BrokerRig, Client, bodies, numbers, running
 from simulated.broker.pair import members, pair, switch
 from simulated.broker.popping import Popped, ack, change, pop
+from simulated.failover.group import until
 from trmq.broker.services.clients import disputes
 from trmq.config import load_broker
+from trmq.message import MessageQueue
 from trmq.sim.world import World
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.client import ConsumerData, HeartbeatData, SubscriptionData
+from trmq.wire.bodies.report import ConsumerRunningInfo, ProcessQueueInfo
 from trmq.wire.codes import RequestCode, ResponseCode
-from trmq.wire.command import Command
+from trmq.wire.command import Command, encode_response
 from trmq.wire.group_state import WAITING_FIELD
 from trmq.wire.headers.pull import PULL_SUBSCRIPTION, PULL_SUSPEND, UnregisterClient
 
@@ -179,6 +183,45 @@ async def test_a_rollout_that_begins_at_a_new_master_loses_nothing_to_a_member_t
         await old.heartbeat("g", {"T": "paid"})
         await trio.sleep(0.1)
         assert answers == [(["paid"], 1)]
+
+
+async def name_filter(client: Client, tags: str) -> str:
+    """Answer the broker's question for this consumer's filter. Returns the client id that it has asked for."""
+    await until(lambda: bool(client.told), 1)
+    question = client.told.pop()
+    assert question.code == RequestCode.GET_CONSUMER_RUNNING_INFO
+    info = ConsumerRunningInfo(subscription_set=[SubscriptionData("T", tags)], mq_table={MessageQueue("T", "a", 0): ProcessQueueInfo()})
+    client.conn.post(encode_response(question, ResponseCode.SUCCESS, body=encode_body(info)))
+    return question.ext["clientId"]
+
+
+@pytest.mark.parametrize(
+    ("heard", "unheard", "expected"),
+    [
+        ("paid", "paid", (["paid", "paid"], 3)),
+        ("*", "*", (["paid", "refunded", "paid"], 3)),
+        ("*", "paid", (["paid"], 1)),
+        ("paid", BOTH, (["paid", "refunded", "paid"], 3)),
+    ],
+)
+async def test_a_new_master_asks_an_unheard_member_for_its_filter_instead_of_waiting(autojump_clock, heard, unheard, expected):
+    async with running() as lab, trio.open_nursery() as nursery:
+        await send(await member(lab, "heard", heard), "paid", "refunded", "paid")
+        client = await lab.client("unheard")
+        nursery.start_soon(name_filter, client, unheard)
+        with trio.fail_after(0.5):
+            assert await pull(client, None, sys_flag=PULL_SUSPEND) == expected
+
+
+async def test_a_promoted_slave_asks_with_the_client_id_that_it_has_heard(autojump_clock):
+    async with pair() as two, trio.open_nursery() as nursery:
+        await send(await member(two, "heard", "paid"), "paid")
+        await (await two.client("a1", "go")).heartbeat("g", {"T": "paid"})
+        await switch(*members(two))
+        await (await two.client("a1", "heard")).heartbeat("g", {"T": "paid"})
+        client = await two.client("a1", "go")
+        nursery.start_soon(partial(pull, client, None, sys_flag=PULL_SUSPEND))
+        assert await name_filter(client, "paid") == "go"
 
 
 async def test_a_held_pull_ends_at_its_deadline_before_the_message(autojump_clock):

@@ -34,6 +34,7 @@ from .contest import Contest, RetryContest
 from .holds import HoldDriver
 from .interest import EVERYTHING, Claims, Interest
 from .registry import Clients, Parting
+from .unheard import Unheard
 from .variants import Variant
 
 logger = logging.getLogger("trmq.broker")
@@ -102,6 +103,7 @@ class Disputes:
         """This master is so new that a living member may not have sent it a heartbeat."""
         self._unannounced: set[str] = set()
         """During that time: the groups for which such a member has pulled without naming its filter."""
+        self.unheard = Unheard(clients, self.heard)
         self._is_master = False
         self._inherited_until = -inf
         self._to_wake: set[str] = set()
@@ -170,7 +172,7 @@ class Disputes:
             self._work.set()
 
     def heard(self, group: str) -> None:
-        """Wake the group's waiting readers after a heartbeat. One of them may have waited until its own filter is known."""
+        """Wake the group's waiting readers after a heartbeat or an answer to `unheard`. One may have waited until its filter is known."""
         if topics := [topic for topic, known in self._groups.get(group, {}).items() if known.waits]:
             self._to_wake.update(topics)
             self._work.set()

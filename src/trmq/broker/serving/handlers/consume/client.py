@@ -131,6 +131,8 @@ def _register_consumer(round_: Round, conn: Connection, command: Command, data: 
         conn.states[ConnectionHistory].renumber()
     _join_group(broker, consumer, member, fingerprint, without=without, notify=config.notify_consumer_ids_changed_enable)
     broker.disputes.heard(group)
+    if broker.is_slave:
+        broker.disputes.unheard.note_member(conn, group, data.client_id)
     _note_start_times(round_, consumer, command.language)
     # Whether this member reads the group's retry topic itself, as remoting clients do. Only they leave their subscriptions out.
     reads_own = without or retry_topic(group) in broker.clients.consumers[group].subscriptions

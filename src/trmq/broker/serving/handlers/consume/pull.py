@@ -384,7 +384,12 @@ def _in_contest(broker: BrokerProcess, conn: Connection, header: PullMessage, su
         return subscription
     is_announced = variant is not None and topic in variant.claims and variant.version >= header.sub_version
     is_told = is_announced or header.sys_flag & PULL_SUBSCRIPTION
+    if not is_told and variant is None and (named := broker.disputes.unheard.subscription(conn, group, topic)) is not None:
+        subscription = named
+        is_told = True
     contest = broker.disputes.contest(group, topic, subscription.interest if is_told else None)
+    if contest is not None and not is_told and variant is None:
+        broker.disputes.unheard.ask(conn, group)
     return subscription if contest is None else attrs.evolve(subscription, contest=contest)
 
 
