@@ -65,6 +65,8 @@ class Scan:
         self.start = start
         self.end = start
         self.reason: str | None = None
+        self.lacks_next = False
+        """Zeros follow the log's end, but a checksum is saved for a record there."""
         self.records = 0
         self.last_store_ms = 0
         self._log = log
@@ -145,6 +147,7 @@ class Scan:
                 return segment.end
             # Nothing was written here: the normal end of the log.
             if magic == 0 and size == 0:
+                self.lacks_next = taken < len(checks) or self._groups.at(at) is not None
                 return None
             # The record reaches beyond the bytes that were read.
             if at - low + size > len(view) and size <= room:

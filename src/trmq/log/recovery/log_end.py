@@ -29,7 +29,7 @@ class LogEnd:
         self.files: dict[str, File] = {}
         self.folders: dict[str, None] = {}
         self.has_cut_bytes = False
-        """Whether anything but zeros has followed the log's end."""
+        """Whether anything but zeros has followed the log's end, or a checksum has named a record there."""
 
     def make_final(self, scan: Scan, rewrite_from: int | None) -> None:
         """End the log where `scan` ended, and write it again from the log offset `rewrite_from`. That is None after a clean stop."""
@@ -37,6 +37,7 @@ class LogEnd:
         position = None
         log.open.durable = 0  # segments that are opened from here on wait for a sync
         if rewrite_from is not None and log.segments:
+            self.has_cut_bytes = scan.lacks_next
             self.drop_after(scan.end)
             position = self.cut_checksums(scan)
             self.folders[log.folder] = None  # a killed broker may have created files without syncing their names

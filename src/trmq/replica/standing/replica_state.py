@@ -115,7 +115,7 @@ class Loss(Enum):
 def loss_at_start(identity: Identity, last_stop: str, boot_id: str, *, sync_flush: bool, has_cut_bytes: bool = False) -> Loss:
     """Judge the last stop. `last_stop` is recovery's word for it, and `boot_id` the machine's present one, or "" if it has none.
 
-    `has_cut_bytes` says that recovery has removed something after the log's end.
+    `has_cut_bytes` says that recovery has removed something after the log's end, or has found a checksum for a record there.
     """
     only_killed = boot_id != "" and identity.boot_id == boot_id
     # A power cut takes the newest flush mark along. So damage among the last flushed records looks like a torn write.

@@ -1,27 +1,32 @@
-"""Gives a killed manual master the damaged records back that it had not flushed yet.
+"""Gives a manual master the damaged records above its durable mark back, after a kill or, under SYNC_FLUSH, a power cut.
 
-Recovery may end the log at such damage, as at a torn write. The slaves would then be ahead of their master, and could not follow it. But
-a kill tears no record that a slave has, and the checksums show which records the log had. An elected master needs none of this: it counts
-as one that may lack records, so another broker wins.
+Recovery may end the log at such damage, as at a torn write. But the records may have been acknowledged: before their flush, or before a
+power cut took the newest mark. The slaves would then be ahead of their master, and could not follow it. An elected master needs none of
+this: it counts as one that may lack records, so another broker wins.
+
+A slave's log may have diverged, so its copy needs a proof: this log's checksums, or, if a power cut has taken them, the records' remains.
 """
 
 from __future__ import annotations
 
 from contextlib import closing, suppress
 from functools import partial
+from itertools import pairwise
 
 import trio
 
 from trmq.broker.membership.joining.member_client import member_client
 from trmq.broker.state.process import BrokerProcess
 from trmq.common.damage_report import Finding
+from trmq.common.record import FIXED_SIZE
 from trmq.errors import DiskFull
 from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config import StoreConfig
 from trmq.log.commitlog.checked import PIECE_BYTES
 from trmq.log.commitlog.checksums import checksum_path
 from trmq.log.commitlog.commit_log import CommitLog
-from trmq.log.commitlog.segment import Segment
+from trmq.log.commitlog.segment import Segment, segment_name
+from trmq.log.commitlog.walk import walk_records
 from trmq.log.durability.checkpoint import Checkpoints
 from trmq.log.mending.lost_files import restore_file
 from trmq.log.mending.note import read_note
@@ -45,11 +50,12 @@ async def mend_unflushed_tail(broker: BrokerProcess, config: StoreConfig) -> Non
     marks = checkpoints.marks
     if marks is None or marks.clean or checkpoints.foreign() or marks.segment_size != config.segment_size:
         return
-    if not host.boot_id or load_identity(host).boot_id != host.boot_id or not host.disk.is_folder(config.commit_log_path):
+    only_killed = bool(host.boot_id) and load_identity(host).boot_id == host.boot_id
+    if not (only_killed or config.sync_flush) or not host.disk.is_folder(config.commit_log_path):
         return
     segments = []
     base = marks.flushed - marks.flushed % config.segment_size
-    while host.disk.exists(checksum_path(base)):
+    while host.disk.exists(checksum_path(base)) or host.disk.exists(f"{config.commit_log_path}/{segment_name(base)}"):
         segments.append(Segment(host.disk, config.commit_log_path, base, config.segment_size))
         base += config.segment_size
     with closing(CommitLog(host.disk, config.commit_log_path, config.segment_size, segments)) as log, suppress(DiskFull):
@@ -92,11 +98,13 @@ def _sound_bytes(log: CommitLog, at: int) -> int:
 def _went_on(log: CommitLog, at: int) -> bool:
     """Whether the log may have had a record at this offset, or after it."""
     segment = _segment(log, at)
-    return segment.end < log.max_phy or not log.disk.exists(segment.path) or log.checked.saved.has_record_at(at, log.checked.raw)
+    if segment.end < log.max_phy or not log.disk.exists(segment.path):
+        return True
+    return log.checked.saved.has_record_at(at, log.checked.raw) or bool(log.checked.raw(at, PIECE_BYTES).strip(b"\0"))
 
 
 async def _copy_records(broker: BrokerProcess, members: Members, addresses: list[str], log: CommitLog, at: int) -> int:
-    """Write the first copy of the next records that matches this log's checksums. Returns its size, or 0 if there is none.
+    """Write the first copy of the next records that is proven to be this log's. Returns its size, or 0 if there is none.
 
     All members are asked at once, so a silent one takes no time from another.
     """
@@ -121,12 +129,28 @@ async def _copy_records(broker: BrokerProcess, members: Members, addresses: list
 
 
 async def _write_copy(broker: BrokerProcess, log: CommitLog, at: int, address: str, records: bytes) -> int:
-    """Write the records of the member at `address`, as far as they match this log's checksums. Returns their size."""
+    """Write the records of the member at `address`, as far as they are proven to be this log's. Returns their size."""
     segment = _segment(log, at)
     await restore_file(log.disk, segment.path, segment.size)
-    size = await loaded(log.disk, partial(log.checked.sound_end, records, at, strictly=True)) - at
+    size = await loaded(log.disk, partial(_proven_end, log, at, records)) - at
     if size:
         broker.damage.note(KEY, Finding(segment.path, f"{segment.path} is damaged at byte {at - segment.base} (log offset {at})"))
         await overwrite(log, at, records[:size])
         broker.damage.note_repaired(KEY, f"from the copy at {address}")
     return size
+
+
+def _proven_end(log: CommitLog, at: int, records: bytes) -> int:
+    """The log offset up to which another broker's `records` from `at` on are this log's own."""
+    if (end := log.checked.sound_end(records, at, strictly=True)) > at:
+        return end
+    sound = records[: log.checked.sound_end(records, at) - at]
+    remains = log.checked.raw(at, len(sound))
+    starts = [start - at for start in walk_records(sound, at, _segment(log, at).end).starts]
+    for low, high in pairwise([*starts, len(sound)]):
+        # A header has the record's place and times, and equal records have equal logs before them.
+        has_same_header = remains[low : low + FIXED_SIZE] == sound[low : low + FIXED_SIZE]
+        has_same_rest = low == 0 and remains[FIXED_SIZE:high] == sound[FIXED_SIZE:high]
+        if has_same_header or has_same_rest:
+            return at + high
+    return at
