@@ -88,6 +88,8 @@ def refuse_verdict(groups: Sequence[Mapping[str, Any]]) -> None:
 def promote_ha(address: str, /, *, role: Literal["sync_master", "async_master"] = "sync_master", namesrv: NameServer = None) -> int:
     """Make a running slave the master of its group. The command fails while the old master still answers as the master.
 
+    For a master whose slaves are gone for good, it says that the master shall go on alone.
+
     Example: trmq ha promote 127.0.0.4:10911
 
     Parameters

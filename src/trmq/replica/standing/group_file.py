@@ -9,6 +9,11 @@
 * `knowsAllQueues`: this log began at 0, before retention moved its start. So the store knows where each emptied queue ended.
 * `awaitsTables`: this broker has joined its group as a slave, and has not yet saved a copy of each table. So it supplies none to others.
 
+A master of a manual group also has these:
+
+* `goesOnAlone`: an operator has made it the master, and no slave has connected since. So it waits for none (`Admission`).
+* `stoppedFor`: it began empty, and was stopped for another log, which the slaves at these addresses or a name server know (`empty_master`).
+
 A slave of a manual group also has these:
 
 * `copiedBelow`: for each table, the log offset below which its snapshot has each change (`log.change_reader`).
@@ -47,6 +52,8 @@ class Known(msgspec.Struct, frozen=True, rename="camel"):
     lacks_tables: bool = False
     knows_all_queues: bool = False
     awaits_tables: bool = False
+    goes_on_alone: bool = False
+    stopped_for: tuple[str, ...] | None = None
 
 
 def has_had_slaves(disk: Disk) -> bool:
@@ -126,7 +133,15 @@ class GroupFile:
 
     def note_slaves(self, count: int) -> None:
         """Note that this broker has `count` slaves. Only the highest count is kept."""
-        self.known = replace(self.known, slaves=max(count, self.known.slaves))
+        self.known = replace(self.known, slaves=max(count, self.known.slaves), goes_on_alone=self.known.goes_on_alone and not count)
+
+    def note_alone(self) -> None:
+        """Note that an operator wants this master to serve without its former slaves, until one connects."""
+        self.known = replace(self.known, goes_on_alone=self.known.slaves > 0)
+
+    def note_stopped(self, slaves: tuple[str, ...] | None) -> None:
+        """Note that this master was stopped for another log, which these slaves have. None says that it waits no longer."""
+        self.known = replace(self.known, stopped_for=slaves)
 
     def note_joined(self) -> None:
         """Note that this broker is a slave. If the store is new to its group, it lacks the group's tables."""

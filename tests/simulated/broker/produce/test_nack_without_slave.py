@@ -45,3 +45,38 @@ async def test_a_message_that_failed_while_the_slave_was_down_outlasts_its_promo
             two.lab.crash("a")
             await (await two.slave()).change_role("ASYNC_MASTER")
             assert [again.body for again in await take(consumer, 1)] == [b"failed"]
+
+
+async def nack_code(two, name: str) -> int:
+    client = await two.client(name)
+    await client.heartbeat()
+    [message] = decode_records((await client.pull()).body)
+    return (await give_back(client, message)).code
+
+
+async def test_a_promoted_slave_accepts_nacks_until_it_has_lost_a_slave_of_its_own(autojump_clock):
+    async with pair() as two:
+        await (await two.client()).send("T")
+        two.lab.crash("a")
+        await two.lab.brokers["a1"].change_role("SYNC_MASTER")
+        two.lab.crash("a1")
+        await two.slave()  # it keeps its new role
+        assert await nack_code(two, "a1") == ResponseCode.SUCCESS
+        await two.slave(2)
+        await trio.sleep(5)
+        two.lab.crash("a2")
+        await trio.sleep(30)
+        assert await nack_code(two, "a1") == ResponseCode.SERVICE_NOT_AVAILABLE
+
+
+@pytest.mark.parametrize(("slave_is_gone", "code"), [(True, ResponseCode.SUCCESS), (False, ResponseCode.SERVICE_NOT_AVAILABLE)])
+async def test_a_promotion_of_the_master_itself_lets_it_go_on_without_a_slave_that_is_gone(autojump_clock, slave_is_gone, code):
+    async with pair() as two, two.lab.connect() as mq:
+        await (await two.client()).send("T")
+        if not slave_is_gone:
+            await mq.admin.change_role(two.lab.address("a"), "SYNC_MASTER")
+        two.lab.crash("a1")
+        await trio.sleep(30)
+        if slave_is_gone:
+            await mq.admin.change_role(two.lab.address("a"), "SYNC_MASTER")
+        assert await nack_code(two, "a") == code

@@ -167,3 +167,27 @@ async def test_a_master_that_has_begun_empty_does_not_wait_for_its_own_slave_whe
             await two.lab.brokers["a"].change_role("SYNC_MASTER")
         await trio.sleep(5)
         assert (await sent(two)).code == OK
+
+
+async def test_a_master_that_was_stopped_with_a_few_messages_still_waits_after_a_restart(autojump_clock):
+    async with pair(broker_role="ASYNC_MASTER") as two, trio.open_nursery() as nursery:
+        await put(await two.client(), b"old")
+        await trio.sleep(1)
+        two.lab.crash("a1")
+        wipe(two, "a")
+        await forget_all_at_the_name_server(two)
+        await two.master(broker_role="ASYNC_MASTER")
+        assert (await sent(two)).code == OK
+        await two.slave()
+        await trio.sleep(10)
+        assert (await sent(two)).code == REFUSED
+
+        two.lab.crash("a")
+        nursery.start_soon(partial(two.master, broker_role="ASYNC_MASTER"))
+        await trio.sleep(100)
+        assert (await sent(two)).code == REFUSED
+
+        two.lab.crash("a1")
+        await trio.sleep(10)
+        assert (await sent(two)).code == OK
+        assert two.lab.brokers["a"].opened.group_file.known.stopped_for is None

@@ -188,6 +188,7 @@ async def prepare_store(opened: OpenStore) -> None:
                 broker.config.broker_role,
                 IF_UNWANTED,
             )
+            opened.group_file.note_alone()  # the operator may keep only this broker
         if ran_under_elections or not opened.group_file.known.slaves:
             await broker.inventory.unlist(TABLES_POSITION)
             await forget_position(broker.host.disk)

@@ -8,7 +8,8 @@ It would hide them from the consumers, and begin a second log. So it waits witho
     the roster says that only the master had them    not at all; it only doubts the offsets of consumers
 
 It asks before it registers. A slave or a name server may speak up later, so it can still stop while it has no message. With messages,
-it stops only within `LATE_S`, and only if no slave has followed it: the messages of such a slave are its own.
+it stops only within `LATE_S`, and only if no slave has followed it: the messages of such a slave are its own. A stop is saved, so
+that a restart does not end the wait.
 """
 
 from __future__ import annotations
@@ -40,10 +41,15 @@ LATE_S = 60.0
 
 
 def begins_empty(opened: OpenStore) -> bool:
-    """Whether this is a manual master whose store has never had a message or a slave. A promotion and a restore are the operator's word."""
+    """Whether this is a manual master whose store has never had a slave, and no message but those of a master that was then stopped.
+
+    A promotion and a restore are the operator's word.
+    """
     identity = opened.identity
+    known = opened.group_file.known
+    has_begun = opened.origin.has_messages and known.stopped_for is None
     is_chosen = identity.succeeds_another_master or identity.is_restored
-    return not (opened.broker.is_slave or is_chosen or opened.group_file.known.slaves or opened.origin.has_messages)
+    return not (opened.broker.is_slave or is_chosen or known.slaves or has_begun)
 
 
 def has_own_log(opened: OpenStore) -> bool:
@@ -87,6 +93,8 @@ async def watch_for_other_log(opened: OpenStore, client: RemotingClient) -> None
             origin.suspects.clear()
         elif must_wait:
             origin.late_at = inf
+            opened.group_file.note_stopped(tuple(origin.suspects))
+            await opened.group_file.save()
             await opened.broker.registration.unregister()
             opened.broker.rounds.restart_role()
             return

@@ -82,6 +82,8 @@ class ManualMaster(MasterRole):
     async def prepare(self) -> None:
         if self._opened.identity.succeeds_another_master:
             logger.warning("%s", self._opened.group_file.lost_by_promotion)
+            self._opened.group_file.note_alone()
+            await self._opened.group_file.save()  # before the role, which is the only sign of the promotion
         self._opened.group_file.note_whole()  # an operator has chosen this log
         self._opened.group_file.note_master_end(0)
         self._opened.group_file.note_tables(lacking=False)

@@ -31,6 +31,8 @@ class ManualRoles:
         self._reader = reader
         reader.copied_below = dict(opened.group_file.known.copied_below)
         opened.origin.is_in_question = begins_empty(opened)
+        if opened.origin.is_in_question:
+            opened.origin.suspects = dict.fromkeys(opened.group_file.known.stopped_for or ())
 
     async def take_role(self) -> None:
         """The configuration has it already. But a master with an empty store may have to wait."""
@@ -39,6 +41,8 @@ class ManualRoles:
             origin.is_in_question = False
         if origin.is_in_question:
             await unless(self._broker.rounds.stopping, partial(wait_for_own_log, self._opened))
+        if not self._broker.rounds.stopping.is_set():
+            self._opened.group_file.note_stopped(None)
 
     async def fit_tables(self) -> None:
         """Before a round, apply the log's changes to the tables. A former master applies only deletions, and a lone broker nothing."""

@@ -83,14 +83,14 @@ class Admission:
         """Refuse the copy of a failed message at a SYNC_MASTER whose slaves are all away. Its consumer then keeps the message.
 
         The consumer would commit past the message, also at a slave that is promoted without the copy. A master that has never had a
-        slave goes on alone.
+        slave goes on alone, and so does one that has had none since an operator promoted it.
         """
         replication = self._replication
         is_alone = self._failover is None and not replication.replicas.connected and replication.policy.size() > 1
-        if is_alone and self._group_file.known.slaves:
+        if is_alone and self._group_file.known.slaves and not self._group_file.known.goes_on_alone:
             remark = (
                 "the failed message is not taken back, because this SYNC_MASTER has no slave now, and a promotion would lose it: keep the "
-                "message; start a slave, or give this broker the role ASYNC_MASTER"
+                "message; start a slave, or, if none will return, run `trmq ha promote` with this broker's address"
             )
             raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
 

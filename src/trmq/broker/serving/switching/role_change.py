@@ -39,6 +39,8 @@ async def request_change(broker: BrokerProcess, latest: Callable[[], Round | Non
     config, _ = _with_role(broker.config, change)
     if not config.is_slave:
         _check_may_lead(_begun(latest()))
+        if not broker.is_slave:
+            await _go_on_alone(_begun(latest()))
     # The broker has this role already, and no other change is under way.
     if config == broker.config and broker.rounds.change is None:
         change.done.set()
@@ -57,6 +59,13 @@ def _begun(round_: Round | None) -> Round:
     if round_ is None:
         raise NotNow("the broker is still starting: try again later")
     return round_
+
+
+async def _go_on_alone(round_: Round) -> None:
+    """An operator has promoted a broker that is the master already. If it has no slave now, it stops counting on its former ones."""
+    if not round_.replication.replicas.present:
+        round_.opened.group_file.note_alone()
+        await round_.opened.group_file.save()
 
 
 def _check_may_lead(round_: Round) -> None:
