@@ -62,6 +62,7 @@ class Guard:
         """The request codes that need no authentication."""
         self.open_codes = parse_codes(config.authorization_whitelist)
         """The request codes that need no authorization."""
+        self._brokers_names = {one.access_key for one in config.inner_users}
         self.sessions: dict[Connection, ConnectionUsers] = {}
         self.client_ids = ClientIds()
         self.marks_requests = config.bind_replies_to_user
@@ -113,6 +114,16 @@ class Guard:
         name = checked_user(command)
         return None if name is None else self._users.account(name)
 
+    def is_from_broker(self, conn: Connection, command: Command) -> bool:
+        """Whether the brokers' own user has signed the request, or there are no users. Raises `WouldBlock` to delay a guess.
+
+        The gate checks no signature of a request in authenticationWhitelist, so it is checked here.
+        """
+        if not self.authenticates:
+            return True
+        found = self.caller(command) or self._authenticator.slow_down_guesses(conn, command, self.identify)
+        return not isinstance(found, str) and found.user.name in self._brokers_names
+
     # --- authorization
 
     def require(
@@ -144,7 +155,11 @@ class Guard:
 
     def limits(self, command: Command) -> bool:
         """Whether policies apply to this request."""
-        return self.authorizes and command.code not in self.open_codes and not ((one := self.caller(command)) and one.user.is_super)
+        return command.code not in self.open_codes and not self.may_do_everything(command)
+
+    def may_do_everything(self, command: Command) -> bool:
+        """Whether no policy binds the caller. A whitelist opens one request, and does not make its caller such a user."""
+        return not self.authorizes or ((one := self.caller(command)) is not None and one.user.is_super)
 
     def check_topic(self, conn: Connection, command: Command, topic: str, *actions: str, hidden: bool = True) -> None:
         """Raise `RemoteProtocolError` unless the caller may do one of `actions` on `topic`.

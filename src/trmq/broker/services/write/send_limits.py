@@ -112,7 +112,7 @@ class SendLimits:
         if its send-back fails. A trace does not count for its user.
         """
         found: dict[tuple[str, str], Meter] = {}
-        is_moved = MOVED in command.ext and not self._guard.limits(command)
+        is_moved = MOVED in command.ext and self._guard.may_do_everything(command)
         if topic.startswith(RETRY_PREFIX) or command.code in REPLIES or is_moved:
             return found
         sender = None if topic == TRACE_TOPIC else self.limited_sender(command)

@@ -144,7 +144,7 @@ def _refusal(broker: BrokerProcess, conn: Connection, command: Command, error: N
     if isinstance(error, NeedsMaster):
         return error.answer(command)
     broker.disk_full.refused(error)
-    if broker.guard.limits(command):
+    if not broker.guard.may_do_everything(command):
         account = broker.guard.caller(command)
         policy = Policy(()) if account is None else account.policy
         error = type(error)(refusal_for(policy, conn.peer[0], broker.config.broker_cluster_name, str(error)))

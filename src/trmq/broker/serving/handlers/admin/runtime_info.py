@@ -49,7 +49,8 @@ def runtime_info(round_: Round, conn: Connection, command: Command) -> Answer:
         reading = msgspec.json.encode(opened.clock_keeper.reading()).decode()
         return encode_response(command, ResponseCode.SUCCESS, body=encode_body(KVTable({CLOCK_FIELD: reading})))
     # The permission to read this report must not suffice to delete messages early, or to stop the sends.
-    if (room := command.header(SlaveRoom)).trmq_slave_id is not None and not broker.is_slave and not broker.guard.limits(command):
+    room = command.header(SlaveRoom)
+    if room.trmq_slave_id is not None and not broker.is_slave and broker.guard.is_from_broker(conn, command):
         opened.retention_policy.hear_slave(room.trmq_slave_id, room.trmq_free_below, is_full=room.trmq_is_full)
     table = _about_broker(broker) | _about_store(opened) | _about_traffic(opened) | _absent_parts()
     table |= round_.replication.report() | _about_loop() | broker.clients.conflicts.report()
