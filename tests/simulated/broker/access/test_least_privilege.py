@@ -14,6 +14,7 @@ from trmq.client.values.forwarding import without_control
 from trmq.common.record import decode_records
 from trmq.message import TRACE_TOPIC, decode_properties
 from trmq.wire.codes import RequestCode
+from trmq.wire.headers.pull import BEGAN_MS, EARLIER_MS
 from trmq.wire.signature import NONCE, SIGNATURE, STAMP, Signer, stamp
 
 REPLY = RequestCode.SEND_REPLY_MESSAGE_V2
@@ -183,3 +184,19 @@ async def test_a_deny_of_other_actions_does_not_stop_a_consumer(denied: str, aut
             assert (await client.ask(RequestCode[name], fields)).code == 0, name
         await grant(root, "shop", "Topic:T", "Sub", "Deny")
         assert (await (await signing(lab, user("shop"))).ask(RequestCode.UPDATE_CONSUMER_OFFSET, fields)).code == DENIED
+
+
+async def test_the_right_to_inspect_does_not_subscribe_a_group(autojump_clock: MockClock) -> None:
+    async with running(**SECURED) as lab:
+        root = await signing(lab, ROOT)
+        await root.send("U")
+        await root.heartbeat("g", {"T": "*"})
+        asked = {"consumerGroup": "g", "topic": "U", "queueId": "0"}
+        for name, on_topic, on_group in ("monitor", "Get", "Get"), ("of-topic", "Sub", "Get"), ("of-group", "Get", "Sub"):
+            client = await member(lab, name, f"Topic:U {on_topic}", f"Group:g {on_group}")
+            for more, code in ({}, 0), ({BEGAN_MS: ""}, 0), ({BEGAN_MS: "1"}, DENIED), ({EARLIER_MS: "1"}, DENIED):
+                assert (await client.ask(RequestCode.QUERY_CONSUMER_OFFSET, asked | more)).code == code
+        assert lab.broker.offsets.since_ms("g", "U") is None
+        consumer = await member(lab, "consumer", "Topic:U Sub", "Group:g Sub")
+        assert (await consumer.ask(RequestCode.QUERY_CONSUMER_OFFSET, asked | {BEGAN_MS: "1"})).code == 0
+        assert lab.broker.offsets.since_ms("g", "U") == 1

@@ -25,6 +25,7 @@ from trmq.wire.bodies import client
 from trmq.wire.bodies.group import DeleteGroupList, SubscriptionGroupConfig, SubscriptionGroupList
 from trmq.wire.bodies.route import CreateTopicListBody, DeleteTopicList
 from trmq.wire.headers.admin import ONLY_GROUP
+from trmq.wire.headers.pull import BEGAN_MS, EARLIER_MS, PROVISIONAL
 from trmq.wire.lite import LiteSubscriptions
 from trmq.wire.pop import BatchAckBody, asked_topic
 from trmq.wire.signature import ACCESS_KEY, GRPC_SIGNATURE
@@ -153,9 +154,23 @@ def rule_of(request: Request, cluster: str) -> Rule:
         return Rule(lambda ext: [on_topic(("Get",), ext["topic"]) if "topic" in ext else Need(("Get",), f"Cluster:{cluster}")])
     if name == "AUTH_GET_USER":
         return Rule(lambda ext: () if _checks_own_signature(ext) else rule.needs(ext))
-    if implied := tuple(action for action, names in IMPLIED_BY.items() if name in names.split()):
-        return Rule(lambda asked: (need if need is SUPER else need._replace(implied_by=implied) for need in rule.needs(asked)), rule.body)
+    implied = tuple(action for action, names in IMPLIED_BY.items() if name in names.split())
+    if name == "QUERY_CONSUMER_OFFSET":
+        return Rule(
+            lambda ext: _with(rule.needs(ext), actions=("Sub",)) if _sets_start(ext) else _with(rule.needs(ext), implied_by=implied)
+        )
+    if implied:
+        return Rule(lambda asked: _with(rule.needs(asked), implied_by=implied), rule.body)
     return rule
+
+
+def _with(needs: Iterable[Need], **changes: Any) -> Iterator[Need]:
+    return (need if need is SUPER else need._replace(**changes) for need in needs)
+
+
+def _sets_start(fields: Mapping[str, str]) -> bool:
+    """Whether a query of an offset also records since when the group reads the topic. That subscribes the group, so Get is not enough."""
+    return bool(fields.get(BEGAN_MS)) or EARLIER_MS in fields or PROVISIONAL in fields
 
 
 def _checks_own_signature(fields: Mapping[str, str]) -> bool:
