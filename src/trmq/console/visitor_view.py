@@ -12,10 +12,9 @@ from trmq.wire.retention import Holder
 from trmq.wire.visible_names import ALL_NAMES, VisibleNames
 
 from .views import View
-from .watcher import Watcher
+from .watcher import NO_BROKER_YET, Sampled, Watcher
 
 NAME = re.compile(r"[%|+\w-]+")
-PRODUCER_GROUP = re.compile(r"producer group '([^']*)'")
 SUBSCRIBED_TOPIC = re.compile(r"(?:^|, )([%|+\w-]+)")
 """The topics in a list such as "orders, payments (paid || refunded)"."""
 SENTENCES = "problems", "warnings", "retention_warnings"
@@ -23,6 +22,8 @@ SENTENCES = "problems", "warnings", "retention_warnings"
 ABOUT_TOPICS = "topics", "findings", "queues", "members"
 """The parts of a consumer group's row or page that name its topics."""
 MASK = "..."
+WITHHELD = "this broker group needs an operator's attention: a user with the permission Get on the cluster sees why"
+SAMPLE_FAILED = "the last refresh has failed, or is partial: a user with the permission Get on the cluster sees why"
 
 
 def seen_by(names: VisibleNames, watcher: Watcher) -> Watcher:
@@ -32,11 +33,9 @@ def seen_by(names: VisibleNames, watcher: Watcher) -> Watcher:
     narrowed = copy.copy(watcher)
     narrowed.topics = {topic: _with_visible_groups(names, row) for topic, row in watcher.topics.items() if names.shows_topic(topic)}
     narrowed.groups = [group_page(names, row["group"], row) for row in watcher.groups if names.shows_group(row["group"])]
-    hidden = {topic for topic in watcher.topics if topic not in narrowed.topics}
-    hidden -= {group["broker"] for group in watcher.picture.groups}  # each broker group has a topic of its name
-    hidden |= {row["group"] for row in watcher.groups if not names.shows_group(row["group"])}
+    narrowed.sampled = {name: _without_cause(sampled) for name, sampled in watcher.sampled.items()}
     narrowed.picture = copy.copy(watcher.picture)
-    narrowed.picture.groups = [_broker_group(names, hidden, group) for group in watcher.picture.groups]
+    narrowed.picture.groups = [_broker_group(names, group) for group in watcher.picture.groups]
     return narrowed
 
 
@@ -54,31 +53,36 @@ def group_page(names: VisibleNames, group: str, page: View) -> View:
     return page | {key: _masked(hidden, page[key]) for key in ABOUT_TOPICS if hidden and key in page}
 
 
-def _broker_group(names: VisibleNames, hidden: Set[str], group: View) -> View:
-    """A broker group whose sentences lack the `hidden` names of the tables, and those that no table has."""
+def _broker_group(names: VisibleNames, group: View) -> View:
+    """A broker group without its sentences, except those that say what the visitor's own topics and groups keep of the log.
 
-    def masked(sentence: str) -> str:
-        return str(_masked(hidden, _masked(_hidden_in(names, sentence), sentence)))
+    Any sentence may quote a broker, and nothing tells which of its words are names.
+    """
+    own = [sentence for sentence in group.get("retention_warnings", ()) if _names_visible_holder(names, sentence)]
 
     def with_sentences(holder: View) -> View:
-        return holder | {key: list(map(masked, holder[key])) for key in SENTENCES if key in holder}
+        shown = {key: [one if one in own else WITHHELD for one in holder[key]] for key in SENTENCES if key in holder}
+        return holder | {key: list(dict.fromkeys(sentences)) for key, sentences in shown.items()}
 
     def of_member(member: View) -> View:
-        damage = {"damage": member["damage"] | {"findings": []}} if "damage" in member else {}  # `problems` has their sentences
-        return member | damage | {"problem": masked(member.get("problem") or "")}
+        damage = {"damage": member["damage"] | {"findings": []}} if "damage" in member else {}
+        return member | damage | {key: WITHHELD for key in ("problem", "last_refusal") if member.get(key)}
 
     sites = {"sites": with_sentences(group["sites"])} if "sites" in group else {}
     return with_sentences(group) | sites | {"members": list(map(of_member, group["members"]))}
 
 
-def _hidden_in(names: VisibleNames, sentence: str) -> set[str]:
-    """The hidden names that the sentence itself marks as names. The tables lack producer groups, and are empty after a start."""
-    groups = set(PRODUCER_GROUP.findall(sentence))
-    topics = set()
-    if (holder := Holder.named_in(sentence)) is not None:
-        topics.add(holder.topic)
-        groups.add(holder.topic.removeprefix(DLQ_PREFIX) if holder.topic.startswith(DLQ_PREFIX) else holder.group)
-    return {topic for topic in topics if not names.shows_topic(topic)} | {group for group in groups if not names.shows_group(group)}
+def _names_visible_holder(names: VisibleNames, sentence: str) -> bool:
+    holder = Holder.named_in(sentence)
+    if holder is None:
+        return False
+    group = holder.topic.removeprefix(DLQ_PREFIX) if holder.topic.startswith(DLQ_PREFIX) else holder.group
+    return names.shows_topic(holder.topic) and all(map(names.shows_group, filter(None, (group, holder.group))))
+
+
+def _without_cause(sampled: Sampled) -> Sampled:
+    """The state of a sample without the text of its error, which may name a topic or a group."""
+    return sampled if sampled.error in ("", NO_BROKER_YET) else Sampled(sampled.ms, SAMPLE_FAILED)
 
 
 def _masked(hidden: Set[str], value: Any) -> Any:

@@ -6,9 +6,14 @@ import pytest
 import trio
 
 from host.console.simulated import running
+from trmq.broker.services.clients.disputes import Disputes
 from trmq.cluster_ops.survey import replication
+from trmq.console import watcher
 from trmq.console.logins import RECHECK_S
+from trmq.console.visitor_view import WITHHELD
 from trmq.console.watcher import UNVISITED_S
+from trmq.errors import TrmqError
+from trmq.wire.group_state import WAITING_FIELD
 from trmq.wire.retention import Holder
 
 pytestmark = pytest.mark.slow
@@ -78,6 +83,26 @@ async def test_a_warning_names_no_producer_group_and_no_holder_that_the_tables_l
         await fill(console)
         assert "checkout-acme" in await text_of(console, await console.log_in("root", "root-secret"))
         assert "acme" not in await text_of(console, await console.log_in())
+
+
+async def test_a_console_that_has_no_tables_yet_shows_no_name_in_a_brokers_sentence(autojump_clock, monkeypatch):
+    async def failing(*_, **__):
+        raise TrmqError("no route for topic payroll-acme")
+
+    own = Holder("orders", "billing")
+    monkeypatch.setattr(watcher, "topic_rows", failing)
+    monkeypatch.setattr(watcher, "group_rows", failing)
+    monkeypatch.setattr(replication, "holder_warnings", lambda runtime: [f"{own}: {own.remedy()}"])
+    monkeypatch.setattr(replication, "refuses", lambda report: "consumequeue/payroll-acme/0 cannot be written")
+    monkeypatch.setattr(Disputes, "report", lambda *_: {WAITING_FIELD: "the members of audit-acme have different subscriptions"})
+    async with running() as console:
+        await fill(console)
+        of_operator = await text_of(console, await console.log_in("root", "root-secret"))
+        assert all(words in of_operator for words in ("no route for topic", "consumequeue/payroll-acme", "members of audit-acme"))
+        token = await console.log_in()
+        assert "acme" not in await text_of(console, token)
+        (group,) = (await console.request("GET", "/api/overview", token))[1]["brokers"]
+        assert (group["problems"], group["retention_warnings"]) == ([WITHHELD], [f"{own}: {own.remedy()}"])
 
 
 async def test_a_visible_group_does_not_show_the_names_of_its_hidden_topics(autojump_clock):
