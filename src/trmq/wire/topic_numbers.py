@@ -29,6 +29,8 @@ class TopicNumbers(Body):
     bytes_in_per_s: float = 0.0
     out_per_s: float = 0.0
     groups: list[str] = field(default_factory=list)
+    hidden_groups: int = 0
+    """The number of further groups, whose names the request's user may not see."""
     keep_hours: float | None = None
     """The topic's `reserve.time`, if it has one."""
     until_read: list[str] = field(default_factory=list)

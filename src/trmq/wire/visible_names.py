@@ -17,6 +17,7 @@ from .names import is_system_topic
 
 RETRY_TOPICS = f"Topic:{RETRY_PREFIX}*"
 """The only rule for topics that also covers retry topics."""
+HIDDEN_GROUPS = "Some consumer groups are not listed, because your user has no permission on them."
 
 
 class SignedBy(Header):

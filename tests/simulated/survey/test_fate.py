@@ -17,6 +17,7 @@ from trmq.cli.tools import message as commands
 from trmq.cluster_ops.survey.fate import fate_at, fate_of
 from trmq.errors import ConfigError, MessageIllegal
 from trmq.message import MessageQueue
+from trmq.wire.visible_names import HIDDEN_GROUPS
 
 QUEUE = MessageQueue("T", "a", 0)
 
@@ -249,16 +250,19 @@ async def test_a_user_sees_only_its_groups_and_no_reason_of_a_closed_dead_letter
         await lab.start_broker("a", **SECURED)
         async with lab.connect("admin", credentials=ROOT) as root:
             (sent,) = await send(root, 1)
-            for name in "G", "secret":
+            for name in "G", "consumed", "secret":
                 async with root.consumer("T", group=name, from_where="first") as consumer:
                     await (await anext(consumer)).nack(delay_level=-1, reason="card 1234")
             await root.admin.access.create_user("ops", user("ops").secret_key)
             for resource in "Topic:T", "Group:G":
                 await root.admin.access.allow("ops", resource, "Get")
+            await root.admin.access.allow("ops", "Group:consumed", "Sub")
             message = await root.admin.message_by_id(sent.offset_message_id)
         async with lab.connect(credentials=user("ops")) as mq:
             found = await fate_of(mq, message)
-        assert [(one["group"], one["state"]) for one in found["groups"]] == [("G", "dead"), ("secret", "unknown")]
+        assert [(one["group"], one["state"]) for one in found["groups"]] == [("G", "dead"), ("consumed", "unknown")]
+        assert HIDDEN_GROUPS in found["unknown"]
+        assert "secret" not in str(found)
         assert "1234" not in str(found)
 
 

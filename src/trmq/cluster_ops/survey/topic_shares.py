@@ -24,6 +24,7 @@ from trmq.wire.codes import RequestCode, ResponseCode, is_unknown_request, usual
 from trmq.wire.names import is_system_group
 from trmq.wire.retention import NO_RULE, Holder, RetentionRule
 from trmq.wire.topic_numbers import TopicNumbers, TopicNumbersPage
+from trmq.wire.visible_names import HIDDEN_GROUPS
 
 from .reports import is_denial
 
@@ -99,6 +100,7 @@ def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
         f"The numbers do not include {numbers.unreadable_queues} unreadable queues of {topic} in broker group {group}: run `trmq store "
         "check`."
     )
+    notes = [note for note, count in ((damaged, numbers.unreadable_queues), (HIDDEN_GROUPS, numbers.hidden_groups)) if count]
     return {
         "queues": numbers.queues,
         "messages": numbers.messages,
@@ -113,7 +115,7 @@ def _share(group: str, topic: str, numbers: TopicNumbers) -> dict[str, Any]:
             {"broker": group, "group": name, "bytes": size, "remedy": Holder(topic, name).remedy()}
             for name, size in numbers.held_bytes.items()
         ],
-        "unknown": damaged if numbers.unreadable_queues else "",
+        "unknown": " ".join(notes),
     }
 
 

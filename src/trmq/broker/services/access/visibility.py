@@ -1,25 +1,32 @@
-"""Decides which names a user may see: in the answer to TRMQ_GET_VISIBLE_NAMES (`wire/visible_names.py`), and in a refusal.
+"""Decides which names a user may see: in the answer to TRMQ_GET_VISIBLE_NAMES (`wire/visible_names.py`), in a topic's list of
+consumer groups, and in a refusal.
 
 A user sees the name of each topic and group on which it has any right. A user whom the broker gives its whole list sees all of them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+import msgspec
+
 from trmq.config import BrokerConfig
 from trmq.errors import RemoteProtocolError
 from trmq.message import DLQ_PREFIX
-from trmq.remoting import HandlerSteps
+from trmq.remoting import Connection, HandlerSteps
 from trmq.remoting.authenticator import matching_password
 from trmq.runtime.pacing import Pace
 from trmq.wire.bodies import encode_body
 from trmq.wire.bodies.access import ACTIONS
+from trmq.wire.bodies.route import TopicConfig
 from trmq.wire.codes import ResponseCode
 from trmq.wire.command import Command, encode_response
 from trmq.wire.fastjson import Steps
-from trmq.wire.retention import Holder, without_holder
+from trmq.wire.retention import GROUP_SEPARATOR, UNTIL_READ, Holder, RetentionRule, without_holder
 from trmq.wire.signature import NOT_AUTHENTICATED
 from trmq.wire.visible_names import ALL_NAMES, RETRY_TOPICS, SignedBy, VisibleNames
 
+from .guard import Guard
 from .policy import Need, Policy, on_group, on_topic
 from .users import Account, UserTable
 
@@ -42,6 +49,45 @@ def tell_visible_names(config: BrokerConfig, account: Account | None, ip: str, c
     if config.authorization_enabled and account is not None and not account.user.is_super:
         names = yield from _visible_names(account, ip, config.broker_cluster_name)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(names))
+
+
+class GroupView:
+    """The consumer groups that the answer to one request about a topic may name.
+
+    A request that a whitelist has opened names all. So does that of a user who may list all topics, because each retry topic names a group.
+    """
+
+    def __init__(self, guard: Guard, conn: Connection, command: Command, cluster: str) -> None:
+        account = guard.caller(command) if guard.limits(command) else None
+        self._policy = Policy(()) if account is None else account.policy
+        self._ip = conn.peer[0]
+        lists = Need(("Get",), f"Cluster:{cluster}"), Need(LISTING, "Topic:*")
+        self._shows_all = account is None or any(self._policy.allows(need, self._ip) for need in lists)
+
+    def shows(self, group: str) -> bool:
+        return self._shows_all or self._policy.allows(Need((), f"Group:{group}", implied_by=ACTIONS), self._ip)
+
+    def among(self, groups: Iterable[str]) -> Steps[list[str]]:
+        """The visible ones of these groups."""
+        shown = []
+        pace = Pace()
+        for group in list(groups):
+            if self.shows(group):
+                shown.append(group)
+            if pace.due():
+                yield
+        return shown
+
+    def settings(self, config: TopicConfig) -> TopicConfig:
+        """A topic's settings, with only visible groups in its rule of retention.
+
+        A user who may write the rule gets all of it. Otherwise it would drop the hidden groups unawares, and their messages with them.
+        """
+        writing = Need((), f"Topic:{config.topic_name}", implied_by=("Create", "Update"))
+        if self._shows_all or UNTIL_READ not in config.attributes or self._policy.allows(writing, self._ip):
+            return config
+        shown = GROUP_SEPARATOR.join(filter(self.shows, RetentionRule.of(config.attributes).groups))
+        return msgspec.structs.replace(config, attributes={**config.attributes, UNTIL_READ: shown})
 
 
 def refusal_for(policy: Policy, ip: str, cluster: str, refusal: str) -> str:

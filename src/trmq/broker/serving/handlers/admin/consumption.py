@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from trmq.broker.base.reading_rule import unless_damaged
+from trmq.broker.services.access.visibility import GroupView
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.services.stats import GROUP_GET_NUMS
 from trmq.broker.serving.handlers.consume.offset import keep_offsets
@@ -328,11 +329,12 @@ def clone_offsets(round_: Round, conn: Connection, command: Command) -> HandlerS
 
 
 def who_consumes(round_: Round, conn: Connection, command: Command) -> HandlerSteps:
-    """List the groups that subscribe to a topic now, or that have committed offsets in it."""
+    """List the groups that subscribe to a topic now, or that have committed offsets in it, as far as the caller may see them."""
     broker = round_.broker
     topic = command.header(QueryTopicConsumeByWho).topic
     groups = {*broker.clients.groups_of_topic(topic), *(yield from broker.offsets.groups_of(topic))}
-    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(GroupList(sorted(groups))))
+    shown = yield from GroupView(broker.guard, conn, command, broker.config.broker_cluster_name).among(groups)
+    return encode_response(command, ResponseCode.SUCCESS, body=encode_body(GroupList(sorted(shown))))
 
 
 def topics_of_group(round_: Round, conn: Connection, command: Command) -> HandlerSteps:

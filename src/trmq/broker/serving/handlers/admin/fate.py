@@ -23,6 +23,7 @@ from trmq.broker.features.pop.progress import Place, Progress
 from trmq.broker.features.retention.subscribers import reads_since_ms
 from trmq.broker.services.access.guard import allows
 from trmq.broker.services.access.policy import Need, on_group, on_topic
+from trmq.broker.services.access.visibility import GroupView
 from trmq.broker.services.clients.subscription import Subscription
 from trmq.broker.serving.reports.detours import detour_of, due_ms, is_unfinished, with_key
 from trmq.broker.state.open_store import OpenStore
@@ -58,6 +59,7 @@ from trmq.wire.command import Command, encode_response
 from trmq.wire.fate import Doubt, GetMessageFate, MessageFate, Standing, by_offsets, origin_of, retry_topics
 from trmq.wire.lite import BIND_TOPIC
 from trmq.wire.names import is_system_group
+from trmq.wire.visible_names import HIDDEN_GROUPS
 from trmq.wire.waiting import WAITING_TOPICS
 
 T = TypeVar("T")
@@ -77,7 +79,8 @@ def message_fate(round_: Round, conn: Connection, command: Command) -> HandlerSt
     def may(need: Need) -> bool:
         return not broker.guard.limits(command) or allows(broker.guard.caller(command), need, conn)
 
-    body = yield from _Inquiry(opened, header, may).run()
+    view = GroupView(broker.guard, conn, command, broker.config.broker_cluster_name)
+    body = yield from _Inquiry(opened, header, may).run(view)
     return encode_response(command, ResponseCode.SUCCESS, body=(yield from encode_in_steps(body)))
 
 
@@ -93,12 +96,15 @@ class _Inquiry:
         self._fate = MessageFate(unknown=[NO_INDEX] if opened.store.index is None else [])
         self._knows_leases = False
 
-    def run(self) -> Work[MessageFate]:
-        """Find the original, the topic's groups and the copies, and judge each group."""
+    def run(self, view: GroupView) -> Work[MessageFate]:
+        """Find the original, the topic's groups in `view` and the copies, and judge each group."""
         fate = self._fate
         topic = self._topic
         original = yield from self._original()
-        fate.groups = yield from self._groups(original)
+        groups = yield from self._groups(original)
+        fate.groups = yield from view.among(groups)
+        if len(fate.groups) < len(groups):
+            fate.unknown.append(HIDDEN_GROUPS)
         if original is not None:
             first = yield from self._read(partial(self._opened.compaction.min_offset, topic, original.queue_id))
             fate.ahead = max(0, original.queue_offset - first)

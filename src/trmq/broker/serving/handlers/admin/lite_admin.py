@@ -17,6 +17,7 @@ import trio
 from trmq.broker.base.turns import Work, patiently
 from trmq.broker.features.lite.search import read_names
 from trmq.broker.features.lite.service import A_STEP
+from trmq.broker.services.access.visibility import GroupView
 from trmq.broker.serving.handlers.consume.lite import bound_group, parent_topic
 from trmq.broker.state.open_store import OpenStore
 from trmq.broker.state.process import BrokerProcess
@@ -133,7 +134,8 @@ def parent_info(round_: Round, conn: Connection, command: Command) -> HandlerSte
     topic = parent_topic(broker.topics, command.header(GetParentTopicInfo).topic).topic_name
     counts = yield from _counts(opened)
     groups = yield from _groups(broker)
-    found = wire.ParentTopicInfo(topic, opened.lite.expiration(topic), sum(counts.values()), counts.get(topic, 0), groups.get(topic))
+    shown = yield from GroupView(broker.guard, conn, command, broker.config.broker_cluster_name).among(groups.get(topic, ()))
+    found = wire.ParentTopicInfo(topic, opened.lite.expiration(topic), sum(counts.values()), counts.get(topic, 0), shown or None)
     return _answer(command, found)
 
 
@@ -152,6 +154,8 @@ def topic_info(round_: Round, conn: Connection, command: Command) -> Job:
     offsets = TopicOffset() if head is None else TopicOffset(lite.index.first(topic, name, head), head.offset + 1, head.store_ms)
     clients = [wire.ClientGroup(one.client_id, one.group) for one in islice(lite.subscribers.of(topic, name), LISTED_MAX)]
     clients += [wire.ClientGroup("*", group) for group in islice(lite.subscribers.sweeps.get(topic, ()), LISTED_MAX)]
+    view = GroupView(broker.guard, conn, command, broker.config.broker_cluster_name)
+    clients = [one for one in clients if view.shows(one.group)]
 
     async def with_route() -> bytes:
         queues = await broker.routes.queues(round_.remoting, broker.config.namesrv_addresses, topic)

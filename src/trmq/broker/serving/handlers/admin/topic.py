@@ -12,6 +12,7 @@ import trio
 
 from trmq.broker.base.reading_rule import unless_damaged
 from trmq.broker.services.access.policy import on_topic
+from trmq.broker.services.access.visibility import GroupView
 from trmq.broker.services.changes.base import Changes
 from trmq.broker.services.cluster.registration import TELL_S, Registration
 from trmq.broker.services.stats import TOPIC_PUT_NUMS
@@ -298,7 +299,8 @@ def topic_config(round_: Round, conn: Connection, command: Command) -> Answer:
     config = broker.topics.get(topic)
     if config is None:
         raise RemoteProtocolError(f"No topic in this broker. topic: {topic}", ResponseCode.TOPIC_NOT_EXIST)
-    body = TopicConfigAndQueueMapping(**msgspec.structs.asdict(config))
+    view = GroupView(broker.guard, conn, command, broker.config.broker_cluster_name)
+    body = TopicConfigAndQueueMapping(**msgspec.structs.asdict(view.settings(config)))
     if command.ext.get("lo") == "true":
         body.mapping_detail = broker.topics.mappings.get(topic)
     return encode_response(command, ResponseCode.SUCCESS, body=encode_body(body, quoted_keys=True))

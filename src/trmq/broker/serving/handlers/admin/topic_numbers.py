@@ -9,6 +9,7 @@ from typing import Any
 
 from trmq.broker.features.compaction.service import Compaction
 from trmq.broker.features.retention.owed import OwedMessages
+from trmq.broker.services.access.visibility import GroupView
 from trmq.broker.services.clients.registry import Clients
 from trmq.broker.services.stats import GROUP_GET_NUMS, TOPIC_PUT_NUMS, TOPIC_PUT_SIZE, BrokerStats
 from trmq.broker.state.round import Round
@@ -54,6 +55,7 @@ def topic_numbers(round_: Round, conn: Connection, command: Command) -> HandlerS
     wanted = set(names)
     groups = yield from _groups(broker.clients, broker.offsets, wanted)
     out_rates = yield from _out_rates(broker.stats, wanted)
+    view = GroupView(broker.guard, conn, command, broker.config.broker_cluster_name)
     page = TopicNumbersPage()
     queues = 0
     named = 0
@@ -68,8 +70,8 @@ def topic_numbers(round_: Round, conn: Connection, command: Command) -> HandlerS
         numbers.in_per_s = broker.stats.minute_rate(TOPIC_PUT_NUMS, name)
         numbers.bytes_in_per_s = broker.stats.minute_rate(TOPIC_PUT_SIZE, name)
         numbers.out_per_s = out_rates[name]
-        numbers.groups = list(groups[name])
-        _add_retention(opened.owed, config, numbers)
+        _add_retention(opened.owed, view.settings(config), numbers)
+        yield from _add_groups(view, groups[name], numbers)
         queues = queues + numbers.queues
         named = named + len(numbers.groups) + len(numbers.until_read)
         last = name
@@ -83,6 +85,14 @@ def _add_retention(owed: OwedMessages, config: TopicConfig, numbers: TopicNumber
     numbers.keep_hours = rule.hours
     numbers.until_read = list(rule.groups)
     numbers.held_bytes = owed.held_by(config.topic_name)
+
+
+def _add_groups(view: GroupView, groups: set[str], numbers: TopicNumbers) -> Steps[None]:
+    """Name the visible groups, and take the others out of `held_bytes`. These are only counted."""
+    numbers.groups = yield from view.among(groups)
+    numbers.hidden_groups = len(groups) - len(numbers.groups)
+    holders = {"", *(yield from view.among(numbers.held_bytes))}
+    numbers.held_bytes = {group: size for group, size in numbers.held_bytes.items() if group in holders}
 
 
 def _first_names(topics: TopicTable, after: str, count: int) -> Steps[list[str]]:
