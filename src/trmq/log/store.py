@@ -34,6 +34,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from math import inf
 
 from trmq.common import store_layout
 from trmq.common.inner_batch import inner_count
@@ -110,8 +111,8 @@ class Store(StoreReader):
         self.follower: LogDispatcher | None = None
         self.refuse_writes: str | None = None
         """Why appends are refused (disk too full), None if they are not. `beyond_the_disk_limit` lifts that."""
-        self.may_deliver = True
-        """Whether the disk has room for the copies that deliver waiting messages. That limit lies above the one for sends."""
+        self.deliver_until = inf
+        """The log offset up to which the disk has room for the copies that deliver waiting messages."""
         self.deliver_below = 0
         """Without that room, the delayed messages below this log offset are still delivered, because they keep the oldest segment."""
         self.paused: Callable[[], Awaitable[None]] | None = None
@@ -140,6 +141,11 @@ class Store(StoreReader):
         """The start of the first record that waits for dispatch. `confirm` may lie inside a batch, which is dispatched whole."""
         waiting = self._backlog.waiting
         return waiting[0][0] if waiting else self.confirm
+
+    @property
+    def may_deliver(self) -> bool:
+        """Whether the disk has room for the copy that delivers a waiting message. That limit lies above the one for sends."""
+        return self.log.next_phy <= self.deliver_until
 
     @property
     def writable(self) -> bool:

@@ -27,7 +27,7 @@ UNNAMED_HOLDER = "a consumer group or a topic keeps its messages, and `trmq ha s
 _HOLDER = re.compile(
     r"(?:consumer group (?P<reader>\S+) has not finished its messages in topic (?P<read>\S+)"
     r"|consumer group (?P<failed>\S+) has dead letters"
-    r"|topic (?P<kept>\S+) keeps its messages for its whole retention time)[:;][^`]*`[^`]*`"
+    r"|topic (?P<kept>\S+) keeps its messages for its whole retention time)[:;][^;]*"
 )
 """A `Holder` that has a name, up to the end of its remedy."""
 

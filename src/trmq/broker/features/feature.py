@@ -114,8 +114,8 @@ class Feature:
         self.broker = broker
         self.working = False
         """True from `start` until `stop` or the end of the round."""
-        self.cannot_copy_out = False
-        """`copied_out` has refused because copies would free no space."""
+        self.fills_the_log = False
+        """Its waiting records take most of the log of a full disk, so their copies would free little."""
         self._scope = trio.CancelScope()
         self._ended: trio.Event | None = None
         self._asked = trio.Event()

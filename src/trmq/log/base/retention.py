@@ -57,18 +57,22 @@ def pressure(config: StoreConfig, usage: float, total: int = 1 << 62, why_kept: 
     return DiskVerdict(Pressure.NONE, refuse)
 
 
-def may_deliver(config: StoreConfig, usage: float, total: int) -> bool:
-    """Whether the disk has room for the copies that deliver waiting messages. Their originals can be deleted only after that.
+def room_for_deliveries(config: StoreConfig, usage: float) -> float:
+    """The share of the disk that is left for the copies that deliver waiting messages. Their originals can be deleted only after that."""
+    return config.disk_warn_ratio + (1 - config.disk_warn_ratio) / 4 - usage
 
-    If the disk's size allows it, the room for one segment stays below the slaves' limit: see `may_deliver_oldest`.
+
+def reserved_for_waiting(config: StoreConfig, total: int) -> float:
+    """The share of a disk by which the limits for sends and deliveries fall while waiting messages fill the log.
+
+    They are worked off one segment at a time. On a small disk, a segment would not fit between the last two limits.
     """
-    rest = 1 - config.disk_warn_ratio
-    for_oldest = config.segment_size / total if total else 0
-    return usage <= config.disk_warn_ratio + max(0, min(rest / 4, rest / 2 - for_oldest))
+    lacking = config.segment_size / total - (1 - config.disk_warn_ratio) / 2 if total else 0
+    return max(0, min(lacking, config.disk_warn_ratio - config.disk_force_ratio))
 
 
 def may_deliver_oldest(config: StoreConfig, usage: float) -> bool:
-    """Whether the waiting messages of the oldest segment may be delivered. That frees as much as it takes, but only at its end."""
+    """Whether the waiting messages of the oldest segment may be delivered or rolled. That frees its space, but only at the end."""
     return usage <= 1 - (1 - config.disk_warn_ratio) / 4
 
 

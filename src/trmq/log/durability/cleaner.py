@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from datetime import datetime
 from functools import partial
-from math import inf
+from math import copysign, inf
 
 import trio
 
@@ -26,7 +26,15 @@ from trmq.log.base.cold_reads import loaded
 from trmq.log.base.config import StoreConfig
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNUSABLE
-from trmq.log.base.retention import DiskVerdict, Pressure, count_expired, may_deliver, may_deliver_oldest, pressure
+from trmq.log.base.retention import (
+    DiskVerdict,
+    Pressure,
+    count_expired,
+    may_deliver_oldest,
+    pressure,
+    reserved_for_waiting,
+    room_for_deliveries,
+)
 from trmq.log.commitlog.checksums import FOLDER as CHECKSUM_FOLDER
 from trmq.log.commitlog.segment import Segment, segment_name
 from trmq.log.consumequeue.queue_starts import Starts, encode_starts, read_starts, remove_other_starts, starts_path
@@ -348,21 +356,22 @@ class Cleaner:
         """Refuse or allow puts by how full the disk is."""
         found = self._pressure()
         self.level = found.level
-        own_refusal = found.refuse or self._too_much_unindexed()
-        self._store.refuse_writes = own_refusal or self.policy.refusal()
-        self.refuses_for_others = own_refusal is None and self._store.refuse_writes is not None
-        self._admit_deliveries()
-        return found
-
-    def _admit_deliveries(self) -> None:
         store = self._store
         config = store.config
         total, _ = self._host.disk.space(config.commit_log_path)
         usage = self._host.disk.usage(config.commit_log_path)
-        is_indexed = self._too_much_unindexed() is None
-        store.may_deliver = is_indexed and may_deliver(config, usage, total)
-        is_stuck = not store.may_deliver and self.policy.waits_for_deliveries()
-        store.deliver_below = store.log.segments[0].end if is_stuck and is_indexed and may_deliver_oldest(config, usage) else 0
+        reserved = reserved_for_waiting(config, total) if self.level is Pressure.FORCE and self.policy.is_full_of_waiting() else 0
+        unindexed = self._too_much_unindexed()
+        own_refusal = found.refuse or unindexed
+        if own_refusal is None and reserved and usage + reserved > config.disk_warn_ratio:
+            own_refusal = f"the disk is {usage:.0%} full, and waiting messages need the rest for their delivery: wait, or free some space"
+        store.refuse_writes = own_refusal or self.policy.refusal()
+        self.refuses_for_others = own_refusal is None and store.refuse_writes is not None
+        room = room_for_deliveries(config, usage + reserved) if unindexed is None else -1
+        store.deliver_until = store.max_phy + room * total if total else copysign(inf, room)
+        is_stuck = not store.may_deliver and unindexed is None and self.policy.waits_for_deliveries()
+        store.deliver_below = store.log.segments[0].end if is_stuck and may_deliver_oldest(config, usage) else 0
+        return found
 
     def _pressure(self) -> DiskVerdict:
         disk = self._host.disk

@@ -94,6 +94,10 @@ class RetentionPolicy:
         """Whether the oldest segment was kept for messages with a delay level, so that only their delivery can free it."""
         return False
 
+    def is_full_of_waiting(self) -> bool:
+        """Whether the oldest segment must stay, and many delayed or scheduled messages wait."""
+        return False
+
     def refusal(self) -> str | None:
         """A reason to refuse sends although this disk has room."""
         return None

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from simulated.broker.disk.filling import SMALL, add_files
+from simulated.broker.disk.owing import busy_day, log_offset, nack, small_disk, subscribe, until_refused
 from simulated.broker.disk.retaining import EXPIRING, define, visible
-from simulated.broker.disk.test_owed import busy_day, log_offset, nack, small_disk, subscribe, until_refused
 from simulated.broker.harness import bodies, running
 from simulated.broker.secured import ROOT, SECURED, member, signing
 from trmq.broker.features.retention import carrier, carrying

@@ -6,18 +6,20 @@ import pytest
 import trio
 
 from simulated.broker import lite_helpers as lite
-from simulated.broker.disk.filling import SMALL
-from simulated.broker.disk.retaining import define
-from simulated.broker.disk.test_owed import busy_day, runtime, subscribe, until_refused
+from simulated.broker.disk.filling import SMALL, add_files
+from simulated.broker.disk.owing import busy_day, nack, runtime, subscribe, until_refused
+from simulated.broker.disk.retaining import EXPIRING, define, visible
 from simulated.broker.harness import BrokerRig, Client, numbers, running
 from trmq.cluster_ops.survey.disks import disk_problem, holder_warnings
 from trmq.common.record import decode_records
 from trmq.message import DEAD_LETTER_ID, RETRY_TOPIC, UNIQ_KEY
 from trmq.wire.codes import RequestCode as Code
 from trmq.wire.headers.send import ConsumerSendMsgBack
+from trmq.wire.retention import UNNAMED_HOLDER, Holder, without_holder
 
 RETRIES = "%RETRY%g"
 DEAD = "%DLQ%g"
+LARGE_FILE = 1 << 18
 
 
 async def limit_disk(lab: BrokerRig, size: int = 8 << 20) -> None:
@@ -122,6 +124,45 @@ async def test_dead_letters_that_fill_the_disk_are_resent_as_far_as_the_slaves_c
         assert lab.disk.used < 0.95 * lab.disk.capacity
 
 
+async def disk_of(lab: BrokerRig, files: int) -> Client:
+    client = await lab.client()
+    await define(client)
+    await subscribe(client, "g")
+    await client.send("Warm")
+    await trio.sleep(6)
+    lab.disk.capacity = files * LARGE_FILE
+    await trio.sleep(10)
+    return client
+
+
+@pytest.mark.parametrize("delay", [{"TIMER_DELAY_SEC": "120"}, {"DELAY": "6"}], ids=["timer", "level"])
+async def test_waiting_messages_that_fill_a_disk_of_few_files_are_delivered(autojump_clock, delay):
+    async with running(mapped_file_size_commit_log=LARGE_FILE) as lab:
+        client = await disk_of(lab, 11)
+        count = 0
+        while not (await client.send("T", bytes(10_000), delay)).code:
+            count += 1
+            await trio.sleep(0.3)
+        offset = 0
+        for _ in range(24):
+            await trio.sleep(10)
+            offset = await consume(client, "T", offset)
+        assert (offset, (await client.send("T")).remark) == (count, None)
+
+
+async def test_a_forgotten_group_on_a_disk_of_few_files_stops_no_retry_of_another(autojump_clock):
+    async with running(mapped_file_size_commit_log=LARGE_FILE) as lab:
+        client = await disk_of(lab, 20)
+        await define(client, topic="Old")
+        await subscribe(client, "forgotten", "Old")
+        sent = await client.send("T", b"fails once")
+        await until_refused(client, "Old")
+        assert (await nack(client, sent, 1)).code == 0
+        await client.commit("g", "T", 0, 1)
+        await trio.sleep(60)
+        assert await visible(await lab.client(), RETRIES) == [b"fails once"]
+
+
 async def lite_message(lab: BrokerRig) -> Client:
     client = await lite.prepared(await lab.client())
     await lite.control(client, "a")
@@ -152,3 +193,34 @@ async def test_an_unread_lite_message_stays_on_a_full_disk(autojump_clock, how):
             assert (await client.ask(Code.TRMQ_END_SUBSCRIPTION, {"consumerGroup": "g", "topic": "T"})).code == 0
         await trio.sleep(3)
         assert (await client.send("Busy")).remark is None
+
+
+async def test_a_lite_group_in_its_second_life_keeps_its_messages(autojump_clock):
+    async with running(**SMALL) as lab:
+        client = await lite_message(lab)
+        assert await lite.drain(client) == ["a0"]
+        await add_files(client, 3)
+        await trio.sleep(70)
+        assert (await client.ask(Code.DELETE_SUBSCRIPTIONGROUP, {"groupName": "g"})).code == 0
+        await lite.create_group(client)
+        await until_refused(client, "RMQ_SYS_TRACE_TOPIC")
+        await lite.control(client)
+        await lite.control(client, "a")
+        assert await lite.drain(client) == ["a0"]
+
+
+async def test_a_binding_to_an_earlier_lite_topic_does_not_cost_a_group_its_backlog(autojump_clock):
+    async with running(**EXPIRING) as lab:
+        client = await lite.prepared(await lab.client())
+        assert (await client.ask(Code.DELETE_TOPIC_IN_BROKER, {"topic": "T"})).code == 0
+        await define(client)
+        await subscribe(client, "g")
+        await client.send("T", b"unread")
+        await add_files(client, 5)
+        await trio.sleep(60)
+        assert await visible(client) == [b"unread"]
+
+
+@pytest.mark.parametrize("holder", [Holder("secret"), Holder("%DLQ%secret"), Holder("secret", "secret"), Holder("%RETRY%secret", "secret")])
+def test_a_refusal_for_a_stranger_has_no_part_of_the_holders_remedy(holder):
+    assert without_holder(f"full; {holder}: {holder.remedy()}; or free some space") == f"full; {UNNAMED_HOLDER}; or free some space"

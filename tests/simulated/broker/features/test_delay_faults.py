@@ -23,11 +23,11 @@ async def test_a_full_disk_only_postpones_delivery(autojump_clock: MockClock) ->
     async with running(**QUICK) as lab:
         client = await lab.client()
         await send_delayed(lab, client, 1)
-        lab.broker.store.may_deliver = False
+        lab.broker.store.deliver_until = -1
         await trio.sleep(3)
         assert lab.broker.store.pull("T", 0, 0, 10, 9999, None).count == 0
         assert lab.broker.opened.delay.levels[0].offset == 0
-        lab.broker.store.may_deliver = True
+        lab.broker.store.deliver_until = 1 << 62
         await trio.sleep(2)
         assert lab.broker.store.pull("T", 0, 0, 10, 9999, None).count == 1
 

@@ -13,6 +13,7 @@ import trio
 
 from trmq.broker.base.queue_unit import QueueUnit, unit_at
 from trmq.broker.base.reading_rule import must_read
+from trmq.broker.tables.deletion import DeletedTopics
 from trmq.common.record import decode_record
 from trmq.errors import CorruptRecord
 from trmq.host import WouldBlock
@@ -27,9 +28,11 @@ from .index import LiteIndex
 class FinishedMessages:
     """Remembers its answers for one round of a master."""
 
-    def __init__(self, store: Store, index: LiteIndex) -> None:
+    def __init__(self, store: Store, index: LiteIndex, deleted: DeletedTopics) -> None:
         self._store = store
         self._index = index
+        self._deleted = deleted
+        self._deletions = -1
         self._finished_below: dict[str, dict[int, int]] = {}
         """By group and `Queue.number`: a queue offset."""
 
@@ -42,6 +45,9 @@ class FinishedMessages:
 
         May raise `Damaged`, or one of `UNUSABLE`.
         """
+        if self._deletions != self._deleted.changes:  # a group that was deleted has lost its positions
+            self._deletions = self._deleted.changes
+            self._finished_below = {}
         known = self._finished_below.setdefault(group, {})
         offset = known.get(queue.number, 0)
         pace = Pace()

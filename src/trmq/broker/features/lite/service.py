@@ -87,7 +87,7 @@ class LiteTopics(Feature):
     def _forget(self) -> None:
         """Begin with an empty state, at the start and after each round as a master."""
         self.index = LiteIndex(self.store, self.broker.deleted, self.position_topic, self.kept_since)
-        self.finished = FinishedMessages(self.store, self.index)
+        self.finished = FinishedMessages(self.store, self.index, self.broker.deleted)
         self.subscribers = Subscribers()
         self.loans = Loans()
         self._inherited = math.inf

@@ -155,14 +155,17 @@ class Load:
     waiting_size: int = 0
     """The bytes of the dead letters and the delayed messages. These end as copies: they are resent or delivered."""
     waiting_progress: int = 0
-    """Changes whenever one of them leaves the oldest segment."""
+    """Changes whenever one of them leaves the oldest segment, and is 0 if none is left there."""
+    delayed_size: int = 0
 
     def add(self, debt: Debt, location: int, end: int, reach: int) -> None:
         """Count this debt. The oldest segment ends at `end`, and retention would delete the log up to `reach`."""
         topic, group = debt.holder
+        if topic == SCHEDULE_TOPIC:
+            self.delayed_size += debt.size
         if not group and (topic == SCHEDULE_TOPIC or topic.startswith(DLQ_PREFIX)):
             self.waiting_size += debt.size
-            self.waiting_progress += debt.unfinished.first if location < end else 0
+            self.waiting_progress += debt.unfinished.first + 1 if location < end else 0
         if location < reach or debt.key in self.owed:
             self.owed[debt.key] = self.owed.get(debt.key, NOTHING_OWED).join(debt.unfinished)
             self.locations[debt.key] = min(self.locations.get(debt.key, NOTHING), location)

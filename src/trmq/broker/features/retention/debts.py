@@ -200,7 +200,7 @@ class Debts:
             yield ""
 
     async def _unfinished(self, group: str, queue: Queue, limit: int) -> Unfinished:
-        if parent_topic(self._broker.groups, group) == queue.topic:
+        if parent_topic(self._broker.topics, self._broker.groups, group) == queue.topic:
             return Unfinished(await self.progresses.lite(group, queue, limit))
         if not group and queue.topic.startswith(DLQ_PREFIX):
             return Unfinished(await self._resent.first_left(queue))

@@ -57,6 +57,8 @@ class OwedMessages:
         self.held: dict[Holder, int] = {}
         """The holders that an operator should know of, each with the bytes of log that it keeps, the most first."""
         self._held_by_topic: dict[str, dict[str, int]] = {}
+        self.delayed_size = 0
+        """About how many bytes waited for their delay level when retention last wanted a segment."""
         self.blocker: Holder | None = None
         """The holder that keeps the oldest segment, although retention wants to delete it."""
 
@@ -102,6 +104,7 @@ class OwedMessages:
         load = Load(dict.fromkeys(carried.keys(), NOTHING_OWED))
         async for debt in paced(survey.debts):
             load.add(debt, present_location(self._store, debt), end, reach)
+        self.delayed_size = load.delayed_size
         must_carry = load.lowest < end
         if must_carry and not await self._can_carry(load, min(reach, survey.limit)):
             self._blocked_below = end
@@ -122,13 +125,13 @@ class OwedMessages:
         return False
 
     def _is_draining(self, load: Load) -> bool:
-        """Whether waiting messages fill the disk, and are leaving the oldest segment. To carry them first would need their space twice."""
+        """Whether many waiting messages are leaving the oldest segment of a full disk. To carry them would need their space twice."""
         store = self._store
         if load.waiting_progress != self._waiting_progress:
             self._waiting_progress = load.waiting_progress
             self._drained_at = trio.current_time()
-        is_full_of_them = not store.writable and 2 * load.waiting_size > store.max_phy - store.min_phy
-        return is_full_of_them and trio.current_time() < self._drained_at + DRAINING_S
+        has_many = load.waiting_progress > 0 and load.waiting_size > store.log.segment_size
+        return has_many and not store.writable and trio.current_time() < self._drained_at + DRAINING_S
 
     async def _carry(self, load: Load, end: int) -> bool:
         """Carry the owed messages below `end`, and drop the finished ones. Only the queues that have such messages are read."""

@@ -107,8 +107,8 @@ class BrokerRetention(RetentionPolicy):
         """Ask each feature, also after one has refused. Returns whether all let the log below `end` go."""
         refusing = [feature for feature in self._features if not await feature.copied_out(end)]
         for feature in refusing:
-            # A feature that is still copying needs no operator.
-            if feature.cannot_copy_out:
+            # A feature that copies only a few records needs no operator.
+            if feature.fills_the_log:
                 self._owed.kept_by(feature.topic)
         return not refusing
 
@@ -133,6 +133,10 @@ class BrokerRetention(RetentionPolicy):
 
     def waits_for_deliveries(self) -> bool:
         return self._owed.blocker == Holder(SCHEDULE_TOPIC)
+
+    def is_full_of_waiting(self) -> bool:
+        has_delayed = self._owed.blocker is not None and self._owed.delayed_size > self._broker.store.log.segment_size
+        return has_delayed or any(feature.fills_the_log for feature in self._features)
 
     async def after_round(self) -> None:
         self._reserve.keep_descriptors()

@@ -46,10 +46,12 @@ def is_listed(key: str) -> bool:
     return not key.startswith(RETRY_PREFIX) and can_be_owed(key.rpartition("@")[2])
 
 
-def parent_topic(groups: GroupTable, group: str) -> str | None:
+def parent_topic(topics: TopicTable, groups: GroupTable, group: str) -> str | None:
     """The topic whose lite topics this group reads, if any. That binding is its subscription."""
     config = groups.get(group)
-    return None if config is None else config.attributes.get(BIND_TOPIC)
+    bound = None if config is None else topics.get(config.attributes.get(BIND_TOPIC, ""))
+    # The binding may be left from an earlier topic of that name.
+    return bound.topic_name if bound is not None and bound.attributes.get("message.type") == "LITE" else None
 
 
 def is_kept_for(topics: TopicTable, group: str, topic: str) -> bool:
@@ -146,7 +148,7 @@ class Subscribers:
                 found.setdefault(topic, []).append(group)
         groups = self._broker.groups
         async for group in paced(list(groups.table)):
-            if parent := parent_topic(groups, group):
+            if parent := parent_topic(self._broker.topics, groups, group):
                 found.setdefault(parent, []).append(group)
         return found
 

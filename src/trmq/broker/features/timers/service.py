@@ -28,7 +28,7 @@ from trmq.log.base.clock import stamp_ms
 from trmq.log.base.cold_reads import loaded, read_nowait
 from trmq.log.base.damage import Damaged
 from trmq.log.base.index_files import UNIT_SIZE, UNUSABLE
-from trmq.log.base.retention import Pressure
+from trmq.log.base.retention import Pressure, may_deliver_oldest
 from trmq.log.base.timer_code import SLOT_MS_MAX
 from trmq.log.durability.flush_schedule import SPACE_RETRY_S
 from trmq.message import (
@@ -403,10 +403,12 @@ class TimerService(Feature):
         But if deliveries pause, nothing else can free space. All timers are then rolled once, which frees the delivered ones among them.
         """
         store = self._store
-        if self.pending is None or self._service.cleaner.level is not Pressure.FORCE:
+        size = 0 if self.pending is None else len(self.pending) * self._record_size
+        self.fills_the_log = self._service.cleaner.level is Pressure.FORCE and 2 * size > store.max_phy - store.min_phy
+        if not self.fills_the_log:
             return True
-        if 2 * len(self.pending) * self._record_size <= store.max_phy - store.min_phy:
-            return True
+        if not may_deliver_oldest(store.config, store.disk.usage(store.config.commit_log_path)):
+            return False
         lap_end, delivered = self._lap
         if not store.may_deliver and store.min_phy >= lap_end and self.outlet.delivered != delivered:
             self._lap = store.max_phy, self.outlet.delivered
@@ -434,7 +436,6 @@ class TimerService(Feature):
             while await loaded(store.disk, partial(self._needed_from, None)) < end:
                 await loaded(store.disk, self._measure_record)
                 self._holds_up = self._rolls_free_space()
-                self.cannot_copy_out = not self._holds_up
                 if not self._holds_up:
                     return False
                 self.roll(end)
