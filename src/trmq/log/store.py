@@ -115,6 +115,8 @@ class Store(StoreReader):
         """The log offset up to which the disk has room for the copies that deliver waiting messages."""
         self.deliver_below = 0
         """Without that room, the delayed messages below this log offset are still delivered, because they keep the oldest segment."""
+        self.delivered_oldest_at = -inf
+        """The Trio time of the last such delivery."""
         self.paused: Callable[[], Awaitable[None]] | None = None
         """While the log must not grow, this waits for the end of that pause. An append that begins a group raises `WouldBlock`."""
         self.closed = False

@@ -135,8 +135,10 @@ class DelayService(Feature):
 
         The copy keeps all properties, as with Apache: consumers read its level in DELAY. So it must pass no put hook.
         """
-        if not self._store.may_deliver and unit.phy >= self._store.deliver_below:
-            raise DiskFull("the disk is too full for the delivery of delayed messages")
+        if not self._store.may_deliver:
+            if unit.phy >= self._store.deliver_below:
+                raise DiskFull("the disk is too full for the delivery of delayed messages")
+            self._store.delivered_oldest_at = trio.current_time()
         source = source_field(level.number, unit.offset)
         sys_flag = message.sys_flag & ~TRANSACTION_MASK  # or `source` would be read as the place of a half message
         is_delivered = self._real_topics.deliver(message, message.properties, prepared_offset=source, sys_flag=sys_flag)

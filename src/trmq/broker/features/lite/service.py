@@ -108,8 +108,8 @@ class LiteTopics(Feature):
             )
 
     async def first_unfinished(self, group: str, queue: Queue, limit: int) -> int:
-        """`FinishedMessages.first_unfinished`, or 0 at a broker that cannot read the positions now."""
-        if self.store.index is None or self.store.dispatched < self._inherited:
+        """`FinishedMessages.first_unfinished`, or 0 at a broker that cannot read the positions now, or that doubts its clock."""
+        if self.store.index is None or self.store.dispatched < self._inherited or self.broker.store_service.clock.doubt is not None:
             return 0
         return await self.finished.first_unfinished(group, queue, limit)
 

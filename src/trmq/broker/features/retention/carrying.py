@@ -180,9 +180,10 @@ class Load:
 def present_location(store: Store, debt: Debt) -> int:
     """At most the debt's location. It may have been carried since the survey, which serves for several segments."""
     carried = store.carried.get(*debt.key)
-    if carried is None or debt.location >= store.min_phy or carried.offsets[-1] + 1 < store.indexes.known_end(*debt.key):
+    if carried is None or max(debt.location, carried.phys[-1]) >= store.min_phy:
         return debt.location
-    return carried.lowest_chunk(debt.unfinished.first)
+    has_later_messages = carried.offsets[-1] + 1 < store.indexes.known_end(*debt.key)
+    return debt.location if has_later_messages else carried.lowest_chunk(debt.unfinished.first)
 
 
 async def is_worth_it(store: Store, load: Load, reach: int) -> bool:

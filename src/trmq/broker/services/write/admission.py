@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import attrs
+import trio
 
 from trmq.broker.base.commit.ack_service import AckService
 from trmq.broker.services.cluster.replication import Replication
@@ -22,6 +23,9 @@ from trmq.wire.codes import ResponseCode
 from trmq.wire.hand_over import MayNeedMaster, NeedsMaster
 from trmq.wire.headers.send import SendMessage
 from trmq.wire.names import check_topic
+
+FREEING_S = 60.0
+"""Nacks pass again if a full disk's oldest retries have not been delivered for this long, because the others are not due."""
 
 
 @attrs.frozen
@@ -99,7 +103,8 @@ class Admission:
 
         The broker is delivering the oldest retries to free their file. If each of them came back, the disk would fill up completely.
         """
-        if self._service.store.deliver_below:
+        store = self._service.store
+        if store.deliver_below and trio.current_time() < store.delivered_oldest_at + FREEING_S:
             remark = "the failed message is not taken back now, because waiting retries fill the disk: keep the message, and try again"
             raise RemoteProtocolError(remark, ResponseCode.SERVICE_NOT_AVAILABLE)
 
