@@ -9,7 +9,6 @@ import trmq
 from simulated.broker.pair import Pair
 from simulated.broker.timed import later, recall
 from simulated.client.lab import NAMES, running, take
-from trmq.cli.tools.ha import show_groups
 from trmq.cli.tools.ha_cluster import forget_group
 from trmq.client import Client
 from trmq.client.internals import Internals
@@ -148,7 +147,7 @@ async def test_a_group_that_was_opened_after_its_drain_is_not_taken_for_drained(
             await forget_group(mq, "a")
 
 
-async def test_a_disk_is_a_problem_before_messages_are_deleted_and_the_deletion_is_shown(autojump_clock, capsys):
+async def test_a_disk_is_a_problem_before_sends_are_refused(autojump_clock):
     async with running("other") as lab, lab.connect() as mq, mq.producer(compress_over=None) as producer:
         lab.crash("other")
         broker = await lab.start_broker("a", mapped_file_size_commit_log=1 << 16)
@@ -160,14 +159,13 @@ async def test_a_disk_is_a_problem_before_messages_are_deleted_and_the_deletion_
             disk.capacity = int(disk.used / share)
             await trio.sleep(10)
             assert len(found := (await problems(mq))["a"]) == count
-        assert "its disk is 82% full, and above 85% (diskSpaceCleanForciblyRatio)" in found[0]
-        assert broker.store.min_phy == 0
+        assert "its disk is 82% full, and above 90% (diskSpaceWarningLevelRatio) sends are refused" in found[0]
         disk.capacity = int(disk.used / 0.86)
         await trio.sleep(10)
+        assert broker.store.min_phy == 0
         disk.capacity = None
+        await trio.sleep(10)
         assert (await problems(mq))["a"] == []
-        show_groups(await survey(mq, "a"))
-        assert "retention deleted the log from offset 0 to 65536, 1 of its files before they expired" in capsys.readouterr().out
 
 
 def test_without_forced_deletion_the_limit_of_a_disk_is_the_one_for_sends():

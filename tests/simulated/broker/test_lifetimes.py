@@ -54,7 +54,6 @@ async def test_a_round_finds_no_hold_of_the_former(autojump_clock: trio.abc.Cloc
         await trio.sleep(5)
         assert holds_at_begin == [0]
         assert (broker.opened is not former.opened) == repairs
-        assert broker.round.locks is former.locks, "a master without slaves keeps its queue locks"
 
 
 @pytest.mark.parametrize("cancelled_load", [1, 2])

@@ -131,7 +131,7 @@ class Shelf(StoreReader):
         self.units = units
 
     def find_queue(self, topic: str, queue_id: int) -> Any:
-        index = SimpleNamespace(min_offset=0, max_offset=len(self.units) // UNIT_SIZE, folder="T/0")
+        index = SimpleNamespace(min_offset=0, max_offset=len(self.units) // UNIT_SIZE, folder="T/0", carried=None)
         index.units = lambda offset, count: self.units[offset * UNIT_SIZE : (offset + count) * UNIT_SIZE]
         return SimpleNamespace(index=index)
 

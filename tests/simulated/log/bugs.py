@@ -89,7 +89,7 @@ def retention_overtakes_a_slave(patch: Patch) -> None:
 
 @bug(tests=[f"{RETENTION}::test_a_full_disk_takes_no_more_unexpired_segments_than_make_room"])
 def a_full_disk_takes_ten_at_once(patch: Patch) -> None:
-    patch.setattr(cleaner, "pressure", lambda config, usage, total: retention.DiskVerdict(retention.Pressure.FORCE, None))
+    patch.setattr(cleaner, "pressure", lambda *_: retention.DiskVerdict(retention.Pressure.FORCE, None))
 
 
 @bug(tests=[f"{STORE}::test_a_message_whose_topic_goes_before_its_commit_leaves_no_queue"])

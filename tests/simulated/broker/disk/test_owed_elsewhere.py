@@ -92,6 +92,7 @@ async def send_while_another_group_keeps_up(lab, client):
 async def test_a_full_disk_refuses_sends_and_names_the_stopped_group(autojump_clock):
     async with two_groups(**SMALL) as (lab, at):
         refusal = await send_while_another_group_keeps_up(lab, await at("new"))
+        assert refusal is not None
         assert refusal.code == ResponseCode.SERVICE_NOT_AVAILABLE
         assert "`trmq group delete stopped --topic T --yes`" in refusal.remark
         assert first_offset(lab) == 0

@@ -323,7 +323,7 @@ async def test_a_shorter_delay_of_its_level_in_the_configuration_hurries_no_mess
 
 
 @pytest.mark.slow
-async def test_retention_leaves_a_message_that_waits(autojump_clock: MockClock) -> None:
+async def test_retention_carries_a_message_that_waits(autojump_clock: MockClock) -> None:
     """Retention is one hour, and this message is due in two."""
     async with running(file_reserved_time=1, mapped_file_size_commit_log=1 << 16) as lab:
         client, log = await lab.client(), lab.broker.store.log
@@ -331,11 +331,10 @@ async def test_retention_leaves_a_message_that_waits(autojump_clock: MockClock) 
         for _ in range(10):
             assert (await client.send("Other", bytes(20_000))).code == 0
         await trio.sleep(5400)
-        assert await lab.broker.opened.store_service.cleaner.expire(any_hour=True) == 0
-        await trio.sleep(1900)
-        assert bodies(await (await lab.client("later")).pull()) == [b"later"]
         assert await lab.broker.opened.store_service.cleaner.expire(any_hour=True) > 0
         assert log.min_phy > 0
+        await trio.sleep(1900)
+        assert bodies(await (await lab.client("later")).pull()) == [b"later"]
 
 
 async def test_a_topic_that_was_in_no_table_yet_when_its_broker_died_is_there_for_its_delayed_message(autojump_clock: MockClock) -> None:

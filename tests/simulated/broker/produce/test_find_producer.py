@@ -13,5 +13,5 @@ def test_the_newest_connection_counts_and_nothing_stays_behind() -> None:
     assert (clients.find_producer("c"), clients.find_producer("renamed")) == ("new", None)
     clients.unregister_producer("p", "new")
     assert vars(clients) == vars(Clients[str]()) | {
-        name: vars(clients)[name] for name in ("conflicts", "pullers", "on_producer", "on_variant")
+        name: vars(clients)[name] for name in ("conflicts", "pullers", "on_producer", "on_variant", "on_member")
     }

@@ -93,7 +93,7 @@ from trmq.wire.headers.replica import ChangeRole, ChangeVoters, ChargeRate, Join
 from trmq.wire.headers.send import ConsumerSendMsgBack, EndTransaction, RecallMessage, ResumeCheckHalfMessage, SendMessage, SendMessageV2
 from trmq.wire.keeping import KeepLeases
 from trmq.wire.lite import GetLiteClientInfo, GetLiteGroupInfo, GetLiteTopicInfo, GetParentTopicInfo, PopLiteMessage, TriggerLiteDispatch
-from trmq.wire.retention import EndSubscription, PurgeTopic
+from trmq.wire.retention import EndSubscription, GetSubscribers, PurgeTopic, SlaveRoom
 from trmq.wire.tails import ReadTail, ResendRecords, SettleTail
 from trmq.wire.topic_numbers import GetTopicNumbers
 from trmq.wire.waiting import GetWaiting
@@ -229,12 +229,12 @@ TABLE = (
     Request(Code.TRMQ_GET_TABLE, None, replica.own_table, "any", "Get", "super"),
     Request(Code.GET_BROKER_CONFIG, None, admin.get_config, "any", "Get", "cluster"),
     Request(Code.UPDATE_BROKER_CONFIG, None, admin.update_config, "any", "Update", "cluster"),
-    Request(Code.GET_ALL_CONSUMER_OFFSET, None, admin.all_consumer_offsets, "any", "Get", "cluster", "table"),
+    Request(Code.GET_ALL_CONSUMER_OFFSET, GetSubscribers, admin.all_consumer_offsets, "any", "Get", "cluster", "table"),
     Request(Code.GET_ALL_DELAY_OFFSET, None, admin.all_delay_offsets, "any", "Get", "cluster"),
     Request(Code.VIEW_BROKER_STATS_DATA, ViewBrokerStatsData, admin.stats_data, "any", "Get", "cluster"),
     Request(Code.CLEAN_EXPIRED_CONSUMEQUEUE, None, admin.clean_consume_queues, "any", "Update", "cluster"),
     Request(Code.DELETE_EXPIRED_COMMITLOG, None, admin.delete_expired_log, "any", "Update", "cluster"),
-    Request(Code.GET_BROKER_RUNTIME_INFO, None, runtime_info.runtime_info, "any", "Get", "cluster"),
+    Request(Code.GET_BROKER_RUNTIME_INFO, SlaveRoom, runtime_info.runtime_info, "any", "Get", "cluster"),
     Request(Code.TRMQ_JOIN, Join, replica.join, "any", "Update", "super"),
     Request(Code.TRMQ_READ_LOG, ReadLog, log_copy.read_log, "any", "Get", "super"),
     Request(Code.TRMQ_CHARGE_RATE, ChargeRate, replica.charge_rate, "any", "Get", "super", "now"),
