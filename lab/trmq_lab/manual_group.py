@@ -4,10 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import count
+from math import inf
+
+import trio
 
 from trmq_lab.clients import TOPIC
 from trmq_lab.cluster import Cluster
 from trmq_specs.history import LogSent, SendAnswered, SlaveConnected
+
+PATIENCE_S = 20.0
+"""The operator waits this long for a master to start."""
 
 
 class ManualGroup:
@@ -92,8 +98,19 @@ class ManualGroup:
         return not self.is_up(self.master) and bool(self.slaves) and self.has_caught_up(self.longest_slave())
 
     async def start(self, node: str) -> None:
-        """Start a broker that is down: the master as the master, any other as a slave with a free id."""
-        await self.cluster.start_broker(node, broker_id=0 if node == self.master else next(self._free_ids(node)))
+        """Start a broker that is down: the master as the master, any other as a slave with a free id.
+
+        A master with an empty disk waits while a slave may have its messages. Then the longest slave is promoted.
+        """
+        if node != self.master:
+            await self.cluster.start_broker(node, broker_id=next(self._free_ids(node)))
+            return
+        with trio.move_on_after(PATIENCE_S if self.slaves else inf):
+            await self.cluster.start_broker(node, broker_id=0)
+            return
+        self.cluster.kill(node)
+        await self.promote(self.longest_slave())
+        await self.start(node)
 
     def _free_ids(self, node: str) -> Iterator[int]:
         taken = {self.cluster.roles[other] for other in self.nodes if other != node}

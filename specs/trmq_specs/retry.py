@@ -62,6 +62,8 @@ SEND_BACK = "org.apache.rocketmq.broker.processor.AbstractSendMessageProcessor#c
 CONCURRENTLY = "org.apache.rocketmq.client.impl.consumer.ConsumeMessageConcurrentlyService"
 SETTLED_S = 30.0
 """How long a consumer group must be stable before a retry has to be punctual (P-RTY-3)."""
+REPEAT_S = 60.0
+"""A member repeats an unconfirmed send-back within this time, and handles its own copy meanwhile."""
 LOCALLY_S = 25.0
 """The time in which a consumer handles a message again if no broker accepts its send-back (P-RTY-2)."""
 
@@ -117,6 +119,11 @@ class SendBacks:
         unconfirmed = any(back.client == member and since <= back.at <= until for back in backs)
         struck = any(self.faults.during({member, self.master.get(copy.group, "")}, since, until, after_s=RETURN_S))
         return unconfirmed or struck or since <= self.replaced.get(copy.group, -inf) + RETURN_S
+
+    def pauses(self, copy: MessageDelivered) -> bool:
+        """Whether the member may still be waiting to repeat an unconfirmed send-back of this message."""
+        backs = self.unconfirmed.get((copy.consumer_group, copy.id), ())
+        return any(back.client == copy.consumer and copy.at <= back.at + REPEAT_S for back in backs)
 
 
 def is_final(back: SendBackReceived) -> bool:
@@ -268,7 +275,7 @@ def comes_again(history: History) -> Witnesses:
     "stores exactly one dead letter, as safely as a send (P-LOSS-1). An unconfirmed final send-back stores at most one dead letter, and "
     "if it stores none, the consumer group returns the message to the broker again, so that the dead letter is stored within 60 s, once "
     "the group is stable (no consumer has joined or left, and there was no recent fault; see P-REB-2). Exception: after a send-back (the "
-    "request that returns a failed message) that is in doubt, the consumer may handle its own copy of the message once more, and the "
+    "request that returns a failed message) that is in doubt, the consumer may handle its own copy until it repeats that, and the "
     "copy that the broker stored may still arrive. A send-back is in doubt if the broker has not confirmed it, or if the consumer or the "
     "master had a fault while it was under way or in the 40 s before. Exception: a duplicate of an earlier try of a failed message may "
     "still arrive after the last try (P-DUP-3, P-DUP-4). Exception: the broker accepts a failed message but drops it, and stores neither "
@@ -343,8 +350,10 @@ def no_try_after_the_last(history: History) -> Witnesses:
         earlier[event.consumer] = event
         if (of, id) not in last_try:
             continue
-        if before is not None and event.times == before.times + 1 and backs.in_doubt(event.consumer, event, before.at, event.at):
-            continue  # the member hands its copy out again, and counts each time (P-RTY-2)
+        # The member hands its copy out again, and counts each time (P-RTY-2).
+        is_own_copy = before is not None and event.times == before.times + 1
+        if before is not None and is_own_copy and (backs.in_doubt(event.consumer, event, before.at, event.at) or backs.pauses(event)):
+            continue
         yield event, event.times <= last_try[of, id]
         if is_new_copy:  # P-DUP-3 judges the return of a known copy
             causes = tries.before(event)

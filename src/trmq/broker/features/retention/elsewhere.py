@@ -32,7 +32,7 @@ from trmq.broker.tables.offsets import BEGAN_MAX
 from trmq.common import client_times
 from trmq.errors import RemoteRefused, TrmqError
 from trmq.remoting import RemotingClient
-from trmq.runtime.signals import Signal, paced
+from trmq.runtime.signals import Broadcast, Signal, paced
 from trmq.wire.bodies import decode_table
 from trmq.wire.bodies.group import ConsumerOffsetWrapper
 from trmq.wire.codes import RequestCode, is_denied
@@ -46,6 +46,8 @@ logger = logging.getLogger("trmq.broker")
 ASK_AGAIN_S = 60.0
 SOON_S = 5.0
 """The pause between two inquiries while retention wants to delete."""
+FRESH_S = 1.0
+"""A choice of a topic's first group trusts answers of this age, and waits this long for newer ones."""
 PAGE_BYTES_MAX = 1 << 20
 SILENT_LONG_S = 600.0
 """A sibling that is silent for longer gets a warning."""
@@ -77,6 +79,10 @@ class Elsewhere:
         self._deletions = 0
         """The value of `DeletedTopics.changes` for which the siblings' digests hold."""
         self._wanted = Signal()
+        self._urgent = Signal()
+        self._inquired = Broadcast()
+        self._fresh_at = -inf
+        """When the last inquiry ended, or a caller gave up waiting for one."""
         self._is_cleaner_waiting = False
 
     def begin_round(self) -> None:
@@ -96,6 +102,19 @@ class Elsewhere:
     def _has_heard_all(self) -> bool:
         return self._siblings is not None and all(one.silent_since is None for one in self._siblings.values())
 
+    @property
+    def is_stale(self) -> bool:
+        """Whether a sibling may have subscribers that this master has not heard of yet."""
+        return bool(self._broker.config.namesrv_addresses) and self._siblings != {} and trio.current_time() > self._fresh_at + FRESH_S
+
+    async def refresh(self) -> None:
+        """Ask the siblings now, but do not wait long for them."""
+        self._urgent.set()
+        self._wanted.set()
+        with trio.move_on_after(FRESH_S):
+            await self._inquired.wait()
+        self._fresh_at = trio.current_time()
+
     async def run(self, remoting: RemotingClient) -> None:
         """Ask the siblings again and again, until cancelled. Only a master calls this."""
         asked_all_at = -inf
@@ -108,7 +127,10 @@ class Elsewhere:
                 self._is_cleaner_waiting = False
                 self._broker.store_service.cleaner.wake()
             self._has_asked = True
-            await trio.sleep(SOON_S)
+            self._fresh_at = trio.current_time()
+            self._inquired.notify_all()
+            with trio.move_on_after(SOON_S):
+                await self._urgent.wait()
             with trio.move_on_after(max(0, asked_all_at + ASK_AGAIN_S - trio.current_time())):
                 await self._wanted.wait()
 

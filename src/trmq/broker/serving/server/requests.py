@@ -177,7 +177,7 @@ TABLE = (
     Request(Code.UPDATE_AND_CREATE_STATIC_TOPIC, CreateTopic, static_topic.update_static_topic, "master", "Create", "super"),
     Request(Code.DELETE_TOPIC_IN_BROKER, DeleteTopic, topic.delete_topic, "master", "Delete", "topic", "table"),
     Request(Code.DELETE_TOPIC_IN_BROKER_LIST, None, topic.delete_topic_list, "master", "Delete", "topic", "table"),
-    Request(Code.TRMQ_END_SUBSCRIPTION, EndSubscription, subscription.end_subscription, "master", "Delete", "group"),
+    Request(Code.TRMQ_END_SUBSCRIPTION, EndSubscription, subscription.end_subscription, "master", "Delete", "both"),
     Request(Code.TRMQ_PURGE_TOPIC, PurgeTopic, purge.purge_topic, "master", "Delete", "topic"),
     Request(Code.GET_ALL_TOPIC_CONFIG, GetAllTopicConfig, topic.all_topics, "any", "List", "topic", "table"),
     Request(Code.GET_TOPIC_CONFIG, GetTopicConfig, topic.topic_config, "any", "Get", "topic"),

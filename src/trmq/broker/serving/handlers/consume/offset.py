@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 
-from trmq.broker.features.retention.subscribers import is_kept_for, reads_since_ms
+from trmq.broker.features.retention.subscribers import is_first_group, is_kept_for, reads_since_ms
 from trmq.broker.services.changes.base import Changes, Copies
 from trmq.broker.services.clients.history import ConnectionHistory
 from trmq.broker.services.start_times import StartUnknown
@@ -104,6 +104,8 @@ def query_consumer_offset(round_: Round, conn: Connection, command: Command) -> 
     if offset is None and header.set_zero_if_not_found is not False:
         if began is not None and began.isdecimal() and group in broker.clients.consumers and topic in broker.topics:
             broker.offsets.begin(group, topic, min(int(began), broker.now_ms()))
+        if _may_seem_first(opened, group, topic, queue_id):
+            return Job(partial(run_after, opened.elsewhere.refresh, query_consumer_offset, round_, conn, command))
         offset = _start(opened, group, topic, queue_id)
         # The start would skip messages, and the client has not asked the other broker groups since when the group consumes. One of them may
         # know an earlier time. So this broker asks them, and then runs this handler again.
@@ -118,6 +120,14 @@ def query_consumer_offset(round_: Round, conn: Connection, command: Command) -> 
     if offset is None:
         return encode_response(command, ResponseCode.QUERY_NOT_FOUND, remark="Not found, maybe this group consumer boot first")
     return encode_response(command, ResponseCode.SUCCESS, OffsetResponse(offset))
+
+
+def _may_seem_first(opened: OpenStore, group: str, topic: str, queue_id: int) -> bool:
+    """Whether the group would get old messages as the topic's first one, although another broker group may know an earlier group."""
+    broker = opened.broker
+    if broker.is_slave or not opened.elsewhere.is_stale or topic.startswith(RETRY_PREFIX) or _young(opened, topic, queue_id):
+        return False
+    return is_first_group(broker.groups, broker.offsets, group, topic)
 
 
 def _start(opened: OpenStore, group: str, topic: str, queue_id: int) -> int | None:
