@@ -19,7 +19,7 @@ def a_pull_checks_nothing(patch: Patch) -> None:
 
 @bug("P-DMG-1", stories=("the_only_copy_has_diverged",))
 def a_repair_needs_no_proof(patch: Patch) -> None:
-    wrap(patch, LogPatch, "write", lambda write, self, copy, is_same_log: write(self, copy, is_same_log=True))
+    wrap(patch, LogPatch, "write", lambda write, self, copy, is_same_log, **rest: write(self, copy, is_same_log=True, **rest))
 
 
 @bug("P-DMG-2", stories=("a_digit_of_a_user_changes",))
