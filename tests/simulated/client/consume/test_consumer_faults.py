@@ -16,6 +16,7 @@ from msgspec.structs import replace
 import trmq
 from simulated.client.consuming import Clock, fill, silence
 from simulated.client.lab import ClusterRig, own, pair, running, take
+from trmq.broker.services.clients.registry import ConsumerGroup
 from trmq.broker.serving.handlers.consume import pull
 from trmq.broker.state.round import Round
 from trmq.broker.tables.offsets import OffsetTable
@@ -172,7 +173,9 @@ async def test_what_a_broker_stores_after_it_lost_messages_is_read(
             assert seen == [f"new {i}".encode() for i in range(10)], "all of them, and not the whole queue once more"
 
 
-async def test_the_filter_of_a_pull_is_its_own(autojump_clock: Clock) -> None:
+async def test_the_filter_of_a_pull_is_its_own(autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also at a broker like Apache's, which keeps a group's filter with the highest version after its member has left."""
+    monkeypatch.setattr(ConsumerGroup, "settle", lambda self: None)
     async with running() as lab, lab.connect("old") as old, lab.connect("new") as new, new.producer(group="p") as producer:
         await new.admin.create_topic("T", queues=1)
         lab.world.host("old").clock.skew_ms += 60_000
