@@ -69,6 +69,7 @@ NEED = "org.apache.rocketmq.store.CommitLog#calcNeedAckNums"
 TRANSFER = "org.apache.rocketmq.store.ha.GroupTransferService"
 SLACK_S = 0.25
 """The time that a master may take to answer "at once", or to notice a closed connection."""
+FIRST_HOLD_S = 1.5
 HELD_S = 10.0
 """With a slow disk, the operating system may block a write and the previous write for this long."""
 RECOVERS_S = 200.0
@@ -624,7 +625,8 @@ def written_before_ok(history: History) -> Witnesses:
     "after that, the answer SLAVE_NOT_AVAILABLE to a send may come up to 10 s late, instead of at once. Exception: the promise does not "
     "apply to a send that a pause of the master's process interrupts. Exception: if minInSyncReplicas is 2 or more, a master without a "
     "slave refuses the message instead (P-ACK-7). Exception: under SYNC_FLUSH, the answer is FLUSH_DISK_TIMEOUT if the flush takes longer "
-    "than syncFlushTimeout. Exception: the promise does not apply if a slave connects before the master has answered.",
+    "than syncFlushTimeout. Exception: the promise does not apply if a slave connects before the master has answered. "
+    "Exception: a master that starts with an empty log holds sends in its first 1.5 s, so that a slave with an older log can speak up.",
     source="ref:design#D5; the status `SLAVE_NOT_AVAILABLE` of 4.x",
     mutants=("nobody_is_enough", "waits_for_nobody"),
     upstream="broken: with its defaults it answers SEND_OK; with inSyncReplicas=2 it waits until the timeout",
@@ -658,8 +660,10 @@ def nobody_there_is_said_at_once(history: History) -> Witnesses:
         elif isinstance(event, SendAnswered) and (event.id, event.node) in alone:
             ask = alone.pop((event.id, event.node))
             yield event, event.status not in ("OK", "FLUSH_SLAVE_TIMEOUT")
-            if event.status == "SLAVE_NOT_AVAILABLE" and not board.serving[event.node].sync_flush:
-                yield event, is_in_time(ask, event, SLACK_S, faults)
+            server = board.serving[event.node]
+            if event.status == "SLAVE_NOT_AVAILABLE" and not server.sync_flush:
+                held_s = max(0.0, server.at + FIRST_HOLD_S - ask.at) if server.log_end == 0 else 0.0
+                yield event, is_in_time(ask, event, SLACK_S + held_s, faults)
 
 
 @clause(
