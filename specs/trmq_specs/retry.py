@@ -94,6 +94,7 @@ class SendBacks:
 
     def __init__(self) -> None:
         self.unconfirmed: dict[tuple[str, str], list[SendBackReceived]] = {}  # by (consumer group, message)
+        self.latest: dict[tuple[str, str, str], SendBackReceived] = {}  # by (consumer group, message, member)
         self.master: dict[str, str] = {}  # broker group → node
         self.replaced: dict[str, float] = {}  # broker group → when another node became its master
         self.faults = Faults()
@@ -107,6 +108,7 @@ class SendBacks:
                 self.master[group] = node
             case SendBackReceived():
                 self.unconfirmed.setdefault((event.consumer_group, event.id), []).append(event)
+                self.latest[event.consumer_group, event.id, event.client] = event
             # An answer does not name its request. It confirms this member's latest open send-back of the message at this broker.
             case SendBackAnswered(good=True, late=False):
                 backs = self.unconfirmed.get((event.consumer_group, event.id), [])
@@ -122,8 +124,8 @@ class SendBacks:
 
     def pauses(self, copy: MessageDelivered) -> bool:
         """Whether the member may still be waiting to repeat an unconfirmed send-back of this message."""
-        backs = self.unconfirmed.get((copy.consumer_group, copy.id), ())
-        return any(back.client == copy.consumer and copy.at <= back.at + REPEAT_S for back in backs)
+        last = self.latest.get((copy.consumer_group, copy.id, copy.consumer))
+        return last is not None and last in self.unconfirmed[copy.consumer_group, copy.id] and copy.at <= last.at + REPEAT_S
 
 
 def is_final(back: SendBackReceived) -> bool:

@@ -145,6 +145,7 @@ EDGES = [
         dead_letters(0, send_back(1, 1), restart("power", 12)),
     ),
     Edge("P-RTY-4", "a repeat without a confirmation", repeated(good=False), repeated(good=True)),
+    Edge("P-RTY-4", "a minute until the next send-back", repeated(retry(160, 3), good=False), repeated(retry(180, 3), good=False)),
     Edge(
         "P-RTY-4",
         "one repeat for each send-back",
