@@ -6,6 +6,7 @@ Only the sizes of the files differ from the defaults.
 from __future__ import annotations
 
 import random
+import re
 import subprocess
 import time
 from collections.abc import Sequence
@@ -86,7 +87,10 @@ def busy_day(cluster: WholeMachines) -> None:
 
 
 def large_messages(shop: Shop) -> int:
-    return len({key for keys in shop.read().deliveries.values() for key in keys if key.startswith("large-")})
+    """Python's application reports each message that it has not sent itself as altered, so those lines count too."""
+    shop.read()
+    delivered = {key for keys in shop.deliveries.values() for key in keys if key.startswith("large-")}
+    return len(delivered.union(*(re.findall(r"large-\d+", line) for line in shop.altered)))
 
 
 if __name__ == "__main__":
